@@ -40,7 +40,7 @@ pub fn run(command: AdminCommand) -> anyhow::Result<ExitCode> {
     match command {
         AdminCommand::Add(args) => return add(&args, None),
         AdminCommand::List(target) => {
-            let mut rows = Vec::from_iter(Session::open(&target)?.list.grants().map(row));
+            let mut rows: Vec<_> = Session::open(&target)?.list.grants().map(row).collect();
             rows.sort();
             let headers = ["name", "access", "expires", "added by", "gateways"];
             hepto_control::terminal::print(table(&headers, rows).as_bytes())?;
@@ -74,7 +74,7 @@ fn remove(mut session: Session, name: &str) -> anyhow::Result<()> {
     // The responses may contain a grant of that name that this master has missed.
     for is_first in [true, false] {
         let named = session.list.grants().filter(|grant| grant.name == name);
-        let removals = Vec::from_iter(named.map(|grant| Record::Removal(grant.id)));
+        let removals: Vec<_> = named.map(|grant| Record::Removal(grant.id)).collect();
         removals.iter().for_each(|removal| session.insert(removal));
         is_known |= !removals.is_empty();
         if is_first || !removals.is_empty() {

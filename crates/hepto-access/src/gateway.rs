@@ -41,10 +41,12 @@ impl Gateway {
     async fn accept(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
         let now = Timestamp::now().0;
         let has_clients = lock(&shared.replica).clients(now).next().is_some();
-        let Some(IpAddr::V6(overlay)) = shared.members.local_address().filter(|_| has_clients)
-        else {
-            self.listener = None;
-            return Ok(());
+        let overlay = match shared.members.local_address() {
+            Some(IpAddr::V6(overlay)) if has_clients => overlay,
+            _ => {
+                self.listener = None;
+                return Ok(());
+            }
         };
         let address = SocketAddr::from((overlay, GATEWAY_PORT));
         let listener = match self.listener.take() {

@@ -74,7 +74,8 @@ mod tests {
     fn connections_beyond_the_limit_are_refused_and_then_dropped() {
         let mut limits = Limits::default();
         let vault = grant(1, Scope::Backups);
-        let mut slots = Vec::from_iter(std::iter::from_fn(|| limits.acquire(&vault, name("mars"))));
+        let mut slots: Vec<_> =
+            std::iter::from_fn(|| limits.acquire(&vault, name("mars"))).collect();
         assert_eq!(slots.len(), MAX_PULLS + MAX_REFUSED_CONNECTIONS);
         assert_eq!(
             slots.iter().filter(|slot| !slot.is_refused).count(),

@@ -163,7 +163,7 @@ mod tests {
                 Some(&authority())
             ));
             assert!(!list.merge(entries.to_vec(), Some(&authority())));
-            assert_eq!(Vec::from_iter(list.grants().map(|grant| grant.id)), [2]);
+            assert_eq!(list.grants().map(|grant| grant.id).collect::<Vec<_>>(), [2]);
         }
     }
 

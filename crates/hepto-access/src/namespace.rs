@@ -70,7 +70,7 @@ pub(crate) async fn enforce(target: &Target) -> Result<Vec<Diagnostic>, Error> {
     let steps = async {
         let selector = format!("/api/v1/namespaces?labelSelector={LABEL}%3Dtrue");
         let mut namespaces = api.list_cached(&selector).await?;
-        namespaces.retain(|it| it["metadata"]["deletionTimestamp"].is_null());
+        namespaces.retain(|namespace| namespace["metadata"]["deletionTimestamp"].is_null());
         let mut problems = Vec::new();
         let mut admitted = Vec::new();
         if !namespaces.is_empty() {
@@ -177,12 +177,10 @@ async fn check(
     let response = api.apply(&format!("{path}?dryRun=All"), &object).await?;
     let warnings = response.warnings;
     // A busy API server also warns that it has not checked all pods.
-    match warnings
-        .last()
-        .filter(|_| warnings.iter().any(|it| it.contains("violate")))
-    {
-        Some(warning) => Err(refusal(warning.trim_start_matches("299 - "))),
-        None if warnings.is_empty() => Ok(level),
-        None => Err(Failure::Api(warnings.join("; "))),
+    let has_violation = warnings.iter().any(|warning| warning.contains("violate"));
+    match warnings.last() {
+        Some(warning) if has_violation => Err(refusal(warning.trim_start_matches("299 - "))),
+        None => Ok(level),
+        Some(_) => Err(Failure::Api(warnings.join("; "))),
     }
 }

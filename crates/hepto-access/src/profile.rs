@@ -120,7 +120,7 @@ impl Credentials {
             let lines = kubeconfig
                 .lines()
                 .filter_map(|line| line.trim().strip_prefix(key));
-            let mut values = Vec::from_iter(lines);
+            let mut values: Vec<_> = lines.collect();
             values.dedup();
             values
         };

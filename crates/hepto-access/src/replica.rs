@@ -191,7 +191,8 @@ impl Replica {
     /// Returns a master's problems at the Unix time `now`.
     pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
         let valid = || self.list.grants().filter(|grant| now < grant.expires_at);
-        let mut problems = Vec::from_iter(valid().find_map(|grant| self.suspension(grant, now)));
+        let mut problems = Vec::new();
+        problems.extend(valid().find_map(|grant| self.suspension(grant, now)));
         problems.extend(valid().filter_map(|grant| expiry::warning(grant, now)));
         problems
     }

@@ -118,7 +118,8 @@ impl Service for Administrators {
     }
 
     fn problems(&self, _: &View, _: &MeshReport) -> Vec<Diagnostic> {
-        let mut problems = Vec::from_iter(lock(&self.shared.store_error).clone());
+        let mut problems = Vec::new();
+        problems.extend(lock(&self.shared.store_error).clone());
         problems.extend(lock(&self.shared.listen_error).clone());
         if self.shared.settings.authority.is_some() {
             problems.extend(lock(&self.shared.namespace_problems).clone());
@@ -207,10 +208,12 @@ async fn serve_connections(shared: &Arc<Shared>, mut connections: Receiver<Forwa
 async fn enforce_namespaces(shared: Arc<Shared>) {
     let mut failures = 0;
     loop {
-        let is_ready = shared.is_k3s_ready.load(Ordering::Relaxed);
-        let target =
-            is_ready.then(|| hepto_k3s::api_target::last_started(&shared.settings.directory));
-        let Some(target) = target.flatten() else {
+        let target = if shared.is_k3s_ready.load(Ordering::Relaxed) {
+            hepto_k3s::api_target::last_started(&shared.settings.directory)
+        } else {
+            None
+        };
+        let Some(target) = target else {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };

@@ -67,8 +67,14 @@ impl From<&Ddns> for ShownDdns {
             url: settings.url.clone(),
             combine_addresses: settings.combine_addresses.then_some(true),
             families: settings.families.map(|families| {
-                let ipv4 = families.ipv4.then_some("ipv4").into_iter();
-                ipv4.chain(families.ipv6.then_some("ipv6")).collect()
+                let mut names = Vec::new();
+                if families.ipv4 {
+                    names.push("ipv4");
+                }
+                if families.ipv6 {
+                    names.push("ipv6");
+                }
+                names
             }),
         }
     }

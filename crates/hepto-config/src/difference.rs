@@ -211,7 +211,9 @@ impl Comparison {
             Some(other) => format!("{} ({})", other.node, other.file),
             None => "the running cluster".to_owned(),
         };
-        let mut differing: Vec<&str> = (self.differences.iter())
+        let mut differing: Vec<&str> = self
+            .differences
+            .iter()
             .map(|difference| difference.setting.as_str())
             .collect();
         differing.dedup();

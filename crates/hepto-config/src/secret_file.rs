@@ -166,10 +166,10 @@ pub fn read_lenient(path: &Path) -> Result<(Zeroizing<String>, Option<Error>), E
     file.take(MAX_FILE_BYTES as u64 + 1)
         .read_to_end(&mut bytes)
         .map_err(map_error)?;
-    let text = text_file::decode(&bytes)
-        .ok()
-        .filter(|_| bytes.len() <= MAX_FILE_BYTES);
-    let text = text.ok_or_else(|| Error::Content(path.to_owned()))?;
+    if bytes.len() > MAX_FILE_BYTES {
+        return Err(Error::Content(path.to_owned()));
+    }
+    let text = text_file::decode(&bytes).map_err(|_| Error::Content(path.to_owned()))?;
     match text.trim() {
         "" => Err(Error::Empty(path_of())),
         key => Ok((Zeroizing::new(key.to_owned()), exposed)),

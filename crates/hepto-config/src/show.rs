@@ -296,15 +296,15 @@ impl EffectiveConfig {
 }
 
 fn network(network: &super::Network) -> Network {
+    let mut addresses = Vec::new();
+    if network.auto {
+        addresses.push(AUTO.to_owned());
+    }
+    addresses.extend(network.addresses.iter().map(ToString::to_string));
     Network {
         interface: network.interface.clone(),
         mode: network.mode.name(),
-        addresses: network
-            .auto
-            .then(|| AUTO.to_owned())
-            .into_iter()
-            .chain(network.addresses.iter().map(ToString::to_string))
-            .collect(),
+        addresses,
         gateways: network.gateways.iter().map(gateway).collect(),
         dns: network.dns.clone(),
         mtu: network.mtu,
@@ -338,12 +338,11 @@ fn cluster(cluster: &super::Cluster) -> Cluster {
     Cluster {
         name: cluster.name.to_string(),
         master: cluster.masters.first().to_string(),
-        masters: cluster
-            .masters
-            .iter()
-            .filter(|_| cluster.masters.is_ha())
-            .map(ToString::to_string)
-            .collect(),
+        masters: if cluster.masters.is_ha() {
+            cluster.masters.iter().map(ToString::to_string).collect()
+        } else {
+            Vec::new()
+        },
         anchors: cluster.anchors.iter().map(ToString::to_string).collect(),
         overlay_key_file: cluster.key_files.overlay.clone(),
         cluster_key_file: cluster.key_files.cluster.clone(),

@@ -55,7 +55,7 @@ pub fn connect_within(run: &RunDirectory, timeout: Duration) -> Result<Client, D
             return Err(permission_error(&run.path));
         }
         let name = run.name();
-        let diagnostic = match RunRecord::read(&run.path).and_then(|it| supervisor(&it)) {
+        let diagnostic = match RunRecord::read(&run.path).and_then(|record| supervisor(&record)) {
             Some(_) if Instant::now() < deadline => {
                 thread::sleep(STARTUP_POLL_INTERVAL);
                 continue;
@@ -119,7 +119,10 @@ pub fn resolve_master(target: &Target) -> Result<RunDirectory, Diagnostic> {
 fn only_master(mut nodes: Vec<RunDirectory>) -> Option<RunDirectory> {
     let is_one_cluster = nodes.iter().all(|run| run.cluster == nodes[0].cluster);
     nodes.retain(is_master);
-    nodes.pop().filter(|_| is_one_cluster && nodes.is_empty())
+    if !is_one_cluster || nodes.len() != 1 {
+        return None;
+    }
+    nodes.pop()
 }
 
 /// Whether the node runs as a master.

@@ -42,7 +42,7 @@ pub fn print_report(
         return print_json(report);
     }
     // Reports quote other nodes and pods.
-    let lines = Vec::from_iter(text().split('\n').map(hepto_base::plain_text));
+    let lines: Vec<_> = text().split('\n').map(hepto_base::plain_text).collect();
     Ok(print(lines.join("\n").as_bytes())?)
 }
 

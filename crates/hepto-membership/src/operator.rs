@@ -165,7 +165,8 @@ pub fn sign_and_submit(
         Signer::Local(identity) => {
             let contents = contents.into_iter();
             let signed = contents.map(|content| Statement::sign(content, &cluster, identity));
-            let statements: Vec<Vec<u8>> = signed.map(|it| it.raw().to_vec()).collect();
+            let statements: Vec<Vec<u8>> =
+                signed.map(|statement| statement.raw().to_vec()).collect();
             submit(client, &statements)?;
             Ok(None)
         }

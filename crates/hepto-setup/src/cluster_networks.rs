@@ -36,7 +36,9 @@ pub fn avoid(settings: &mut InheritedSettings, cluster: &ClusterName, home: Ipv4
     };
     let replacement = |index: u8| {
         let spare = SPARE.map(|[first, second]| Ipv4Addr::new(first, second + index, 0, 0));
-        let mut spare = spare.into_iter().map(|it| Ipv4Net::new_assert(it, 16));
+        let mut spare = spare
+            .into_iter()
+            .map(|address| Ipv4Net::new_assert(address, 16));
         let free = spare.find(|network| !overlaps(*network, home))?;
         overlaps(networks[usize::from(index)], home).then(|| free.to_string())
     };

@@ -125,7 +125,7 @@ fn address_lines(uplink: &Uplink) -> [String; 2] {
         (address, None) => address.to_string(),
     };
     let ipv4 = uplink.ipv4.as_ref().map(describe);
-    let ipv4 = ipv4.map(|it| it + ". Your router must not hand it out to another device");
+    let ipv4 = ipv4.map(|text| text + ". Your router must not hand it out to another device");
     let ipv6 = uplink.ipv6.as_ref().map(describe);
     let none = |family: &str| match uplink.is_detected {
         true => format!("none: this home has no {family}"),
@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(changed("8\nno\n").ingress, Some(false));
         assert_eq!(changed("8\n\n"), Options::default());
         let joining = prompt(&[], false, &mut &b"7\ny\n"[..], &mut Vec::new());
-        assert!(matches!(joining, Ok(Reply::Change(it)) if it.ingress == Some(true)));
+        assert!(matches!(joining, Ok(Reply::Change(options)) if options.ingress == Some(true)));
     }
 
     #[test]

@@ -70,11 +70,19 @@ impl Draft<'_> {
         let port = (plan.port != DEFAULT_PORT).then(|| ("port", i64::from(plan.port).into()));
         let endpoints = plan.endpoints.iter().map(ToString::to_string).collect();
         let mesh = port.into_iter().chain(list("endpoints", endpoints));
-        let binary = plan.k3s_binary.iter().map(|it| ("binary", path(it)));
-        let upgrades = (plan.cluster_upgrades).map(|value| ("cluster_upgrades", value.into()));
-        let space = plan.backup_space.as_deref().map(|it| ("space", it.into()));
+        let binary = plan
+            .k3s_binary
+            .iter()
+            .map(|binary| ("binary", path(binary)));
+        let upgrades = plan
+            .cluster_upgrades
+            .map(|value| ("cluster_upgrades", value.into()));
+        let space = plan
+            .backup_space
+            .as_deref()
+            .map(|space| ("space", space.into()));
         let recipient = plan.snapshot_recipient.iter();
-        let recipient = recipient.map(|it| ("recipient", it.as_str().into()));
+        let recipient = recipient.map(|recipient| ("recipient", recipient.as_str().into()));
         let ingress = plan.ingress.map(|enabled| ("enabled", enabled.into()));
         let mut sections = vec![
             ("node", node),
@@ -100,7 +108,9 @@ impl Draft<'_> {
 
 fn table(entries: Vec<Entry>) -> Table {
     let entries = entries.into_iter();
-    entries.map(|(key, it)| (key.to_owned(), it)).collect()
+    entries
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
 }
 
 /// A list setting, left out when empty.
@@ -109,8 +119,8 @@ fn list<T: Into<Value>>(key: &'static str, values: Vec<T>) -> Option<Entry> {
 }
 
 fn uplink_entries(uplink: &Uplink) -> Vec<Entry> {
-    let addresses = uplink.families().map(|it| it.address.to_string());
-    let gateways = uplink.families().filter_map(|it| it.gateway);
+    let addresses = uplink.families().map(|family| family.address.to_string());
+    let gateways = uplink.families().filter_map(|family| family.gateway);
     let entries = [
         Some(("interface", uplink.interface.as_str().into())),
         (uplink.mode != Mode::default()).then(|| ("mode", uplink.mode.name().into())),

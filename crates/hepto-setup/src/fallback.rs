@@ -43,7 +43,10 @@ impl Fallbacks {
             next.mode = Mode::Macvlan;
             return Some(next);
         }
-        let uses_slaac = (uplink.ipv6.as_ref()).is_some_and(|it| it.address == Address::Auto);
+        let uses_slaac = uplink
+            .ipv6
+            .as_ref()
+            .is_some_and(|family| family.address == Address::Auto);
         let lacks_slaac = uses_slaac && uplink.is_ipv6_detected && has(Code::W_PREFLIGHT_SLAAC);
         if lacks_slaac {
             // The router assigns addresses by DHCPv6 only, which the node does not speak.

@@ -75,13 +75,14 @@ impl Plan {
             list.into_iter().flatten().filter_map(Value::as_str)
         };
         let anchors: Vec<String> = texts("cluster", "anchors").map(str::to_owned).collect();
-        let port = value("mesh", "port").and_then(|it| it.as_integer()?.try_into().ok());
+        let port = value("mesh", "port").and_then(|port| port.as_integer()?.try_into().ok());
         Plan {
             uplink: config.get("network").and_then(Uplink::from_config),
             are_anchors_detected: anchors.is_empty(),
             anchors: is_master.then_some(anchors),
             named_anchors: Vec::new(),
-            endpoints: (texts("mesh", "endpoints").filter_map(|it| it.parse().ok())).collect(),
+            endpoints: (texts("mesh", "endpoints").filter_map(|endpoint| endpoint.parse().ok()))
+                .collect(),
             port: port.unwrap_or(DEFAULT_PORT),
             storage: path("node", "storage").unwrap_or(DEFAULT_STORAGE.into()),
             bulk_storage: path("node", "bulk_storage"),
@@ -105,7 +106,9 @@ impl Plan {
 
     /// Replaces the uplink, and with it the anchors that were derived from it.
     pub fn set_uplink(&mut self, uplink: Uplink, machine: &Machine<'_>) {
-        if let Some(anchors) = self.anchors.as_mut().filter(|_| self.are_anchors_detected) {
+        if let Some(anchors) = self.anchors.as_mut()
+            && self.are_anchors_detected
+        {
             let addresses = uplink.public_addresses(machine).into_iter();
             *anchors = (addresses.map(|ip| anchor_text((ip, self.port).into()))).collect();
         }
@@ -125,7 +128,9 @@ impl Plan {
             volume_image: options.volume_image.or(self.volume_image),
             k3s_binary: options.k3s_binary.clone().or(self.k3s_binary.clone()),
             backup_space: options.backup_space.clone().or(self.backup_space.clone()),
-            snapshot_recipient: (options.snapshot_recipient.clone())
+            snapshot_recipient: options
+                .snapshot_recipient
+                .clone()
                 .or(self.snapshot_recipient.clone()),
             ingress: options.ingress.or(self.ingress),
             cluster_upgrades: options.cluster_upgrades.or(self.cluster_upgrades),
@@ -151,15 +156,19 @@ impl Plan {
     /// Replaces the anchors with the named ones, and the endpoints that came from them.
     fn apply_named_anchors(&mut self, uplink: &Uplink, machine: &Machine<'_>) {
         let earlier = self.anchors.iter().flatten();
-        let earlier: Vec<SocketAddr> = earlier.filter_map(|it| literal_anchor(it)).collect();
+        let earlier: Vec<SocketAddr> = earlier
+            .filter_map(|anchor| literal_anchor(anchor))
+            .collect();
         let anchors = self.named_anchors_with_port();
         // Behind a port forward the node cannot see that such an address is its own. It would
         // report it as unreachable, and not act as a relay.
         let own = uplink.public_addresses(machine);
-        let is_forwarded = |it: &SocketAddr| is_public(it.ip()) && !own.contains(&it.ip());
+        let is_forwarded =
+            |endpoint: &SocketAddr| is_public(endpoint.ip()) && !own.contains(&endpoint.ip());
         let literal = anchors.iter().filter_map(|anchor| literal_anchor(anchor));
         let forwarded: Vec<SocketAddr> = literal.filter(is_forwarded).collect();
-        (self.endpoints).retain(|it| !earlier.contains(it) && !forwarded.contains(it));
+        self.endpoints
+            .retain(|endpoint| !earlier.contains(endpoint) && !forwarded.contains(endpoint));
         self.endpoints.extend(forwarded);
         self.anchors = Some(anchors);
         self.are_anchors_detected = false;
@@ -167,7 +176,10 @@ impl Plan {
 
     /// Adds the router's port mappings to detected anchors, for each family that has none.
     pub fn add_router_endpoints(&mut self, mapped: impl Iterator<Item = SocketAddr>) {
-        let Some(anchors) = self.anchors.as_mut().filter(|_| self.are_anchors_detected) else {
+        if !self.are_anchors_detected {
+            return;
+        }
+        let Some(anchors) = &mut self.anchors else {
             return;
         };
         for endpoint in mapped {
@@ -180,10 +192,11 @@ impl Plan {
 
     /// Whether a cluster created here is invisible to homes that have only IPv4.
     pub fn lacks_ipv4_anchor(&self) -> bool {
-        let is_ipv6 = |anchor: &String| literal_anchor(anchor).is_some_and(|it| it.is_ipv6());
+        let is_ipv6 =
+            |anchor: &String| literal_anchor(anchor).is_some_and(|address| address.is_ipv6());
         self.anchors
             .as_ref()
-            .is_some_and(|it| it.iter().all(is_ipv6))
+            .is_some_and(|anchors| anchors.iter().all(is_ipv6))
     }
 }
 

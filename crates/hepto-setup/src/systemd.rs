@@ -15,9 +15,8 @@ pub fn unit(config: &Path) -> Option<String> {
     }
     let instance = config.file_name()?.to_str()?.strip_suffix(".toml")?;
     let unit = format!("hepto-node@{instance}.service");
-    systemctl(&["cat", "--no-pager", &unit])
-        .is_ok()
-        .then_some(unit)
+    systemctl(&["cat", "--no-pager", &unit]).ok()?;
+    Some(unit)
 }
 
 /// Runs systemctl.

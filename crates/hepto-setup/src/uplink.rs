@@ -88,11 +88,11 @@ impl Uplink {
             Some(Gateway { via, onlink })
         };
         let family = |ipv4: bool| {
-            let mut addresses = list("addresses").filter_map(|it| it.as_str()?.parse().ok());
+            let mut addresses = list("addresses").filter_map(|value| value.as_str()?.parse().ok());
             let mut gateways = list("gateways").filter_map(gateway);
             Some(FamilyConfig {
-                address: addresses.find(|it: &Address| it.is_ipv4() == ipv4)?,
-                gateway: gateways.find(|it| it.via.is_ipv4() == ipv4),
+                address: addresses.find(|address: &Address| address.is_ipv4() == ipv4)?,
+                gateway: gateways.find(|gateway| gateway.via.is_ipv4() == ipv4),
             })
         };
         Some(Uplink {
@@ -117,8 +117,13 @@ impl Uplink {
         current: Option<&Uplink>,
         machine: &Machine<'_>,
     ) -> Result<Uplink, Diagnostic> {
-        let preferred = machine.connections.first().map(|it| &it.interface.name);
-        let interface = (options.interface.as_ref())
+        let preferred = machine
+            .connections
+            .first()
+            .map(|connection| &connection.interface.name);
+        let interface = options
+            .interface
+            .as_ref()
             .or(current.map(|current| &current.interface))
             .or(preferred)
             .ok_or_else(|| diagnostic!(E_SETUP_ROUTER))?;
@@ -131,7 +136,9 @@ impl Uplink {
         }
         let current = current.filter(|current| current.interface == *interface);
         let is_explicit = has_addressing || options.mode.is_some();
-        if let Some(current) = current.filter(|_| !is_explicit) {
+        if let Some(current) = current
+            && !is_explicit
+        {
             return Ok(current.clone());
         }
         let mut uplink = match current.filter(|current| current.mode != Mode::Nat) {
@@ -172,18 +179,25 @@ impl Uplink {
             self.mode = mode;
             self.is_mode_detected = false;
         }
-        self.is_ipv6_detected &= options.addresses.iter().all(|it| it.is_ipv4());
+        self.is_ipv6_detected &= options.addresses.iter().all(|address| address.is_ipv4());
         for (ipv4, family) in [(true, &mut self.ipv4), (false, &mut self.ipv6)] {
-            let address = options.addresses.iter().find(|it| it.is_ipv4() == ipv4);
-            let router = options.gateways.iter().find(|it| it.is_ipv4() == ipv4);
+            let address = options
+                .addresses
+                .iter()
+                .find(|address| address.is_ipv4() == ipv4);
+            let router = options
+                .gateways
+                .iter()
+                .find(|gateway| gateway.is_ipv4() == ipv4);
             if address.is_none() && router.is_none() {
                 continue;
             }
             let route = machine.route(&self.interface, ipv4);
-            let router = (router.copied())
-                .or(family.as_ref().and_then(|it| Some(it.gateway?.via)))
+            let router = router
+                .copied()
+                .or(family.as_ref().and_then(|family| Some(family.gateway?.via)))
                 .or(route.map(|route| route.router));
-            let address = address.or(family.as_ref().map(|it| &it.address));
+            let address = address.or(family.as_ref().map(|family| &family.address));
             *family = address.map(|address| FamilyConfig::new(*address, router, route));
         }
     }
@@ -198,7 +212,7 @@ impl Uplink {
         let address = |ipv4: bool| {
             let family = if ipv4 { &self.ipv4 } else { &self.ipv6 };
             let route = machine.route(&self.interface, ipv4);
-            match (self.mode, family.as_ref().map(|it| it.address)) {
+            match (self.mode, family.as_ref().map(|family| family.address)) {
                 (Mode::Nat, _) => Some(route?.address.addr()),
                 (_, Some(Address::WithPrefix(net))) => Some(net.addr()),
                 (_, Some(Address::Auto)) => Some(machine.ipv6_in(route?.network)?.addr()),
@@ -214,7 +228,7 @@ impl fmt::Display for Uplink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} on {}", self.mode.name(), self.interface)?;
         self.families()
-            .try_for_each(|it| write!(f, ", {}", it.address))
+            .try_for_each(|family| write!(f, ", {}", family.address))
     }
 }
 
@@ -248,7 +262,7 @@ impl Machine<'_> {
     /// The machine's default route of one family on an interface.
     pub fn route(&self, interface: &str, ipv4: bool) -> Option<DefaultRoute> {
         let mut connections = self.connections.iter();
-        let connection = connections.find(|it| it.interface.has_name(interface))?;
+        let connection = connections.find(|connection| connection.interface.has_name(interface))?;
         if ipv4 {
             connection.ipv4
         } else {
@@ -295,7 +309,7 @@ impl Machine<'_> {
             && let IpNet::V4(network) = route.network
         {
             is_private = network.addr().is_private();
-            if !options.addresses.iter().any(|it| it.is_ipv4()) {
+            if !options.addresses.iter().any(|address| address.is_ipv4()) {
                 if !is_private {
                     return Err(NatReason::NotPrivate);
                 }
@@ -309,7 +323,8 @@ impl Machine<'_> {
         uplink.ipv6 = match ipv6 {
             Some(route) if route.is_autoconfigured => Some(slaac),
             // A provider's prefix may be shared with other customers.
-            Some(_) => self.static_ipv6(interface).filter(|_| is_private),
+            Some(_) if is_private => self.static_ipv6(interface),
+            Some(_) => None,
             None => (self.needs_ipv6 && ipv4.is_some()).then_some(slaac),
         };
         match (ipv4, ipv6, &uplink.ipv6) {

@@ -79,10 +79,15 @@ fn main(status: &Status, peers: &[PeerStatus], health: Health, language: Languag
         let day = history::history(&status.history, language);
         section(strings.day, day)
     });
-    let volumes = (status.volumes.as_ref()).and_then(|it| volumes::volumes(it, language));
+    let volumes = status
+        .volumes
+        .as_ref()
+        .and_then(|report| volumes::volumes(report, language));
     let volumes = volumes.map(|volumes| section(strings.volumes, volumes));
-    let websites = (status.ingress.as_ref())
-        .map(|it| section(strings.websites, ingress::ingress(it, language)));
+    let websites = status
+        .ingress
+        .as_ref()
+        .map(|report| section(strings.websites, ingress::ingress(report, language)));
     let overview = [
         tag("h1", &[], health.headline(strings)),
         wait.into(),
@@ -125,6 +130,6 @@ fn summary(status: &Status, language: Language) -> String {
         false => fill(strings.ddns_outdated, &[&ddns.name]),
     });
     let sentences = [reaches, up, zone].into_iter().chain(ddns);
-    let sentences: Vec<String> = sentences.filter(|it| !it.is_empty()).collect();
+    let sentences: Vec<String> = sentences.filter(|sentence| !sentence.is_empty()).collect();
     sentences.join(" ")
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufRead};
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Exit, diagnostic};
-use hepto_status::format::{duration, rfc3339};
+use hepto_status::format::{duration, join, rfc3339};
 use hepto_status::{VolumeState, VolumeStatus};
 use hepto_volume::clock;
 use hepto_volume::command::Plan;
@@ -65,7 +65,8 @@ fn restored_data(plan: &Plan) -> String {
         ..
     } = &plan.kind
     {
-        let nodes = Vec::from_iter(BTreeSet::from_iter(nodes.values().cloned())).join(", ");
+        let nodes: BTreeSet<_> = nodes.values().collect();
+        let nodes = join(nodes);
         let source = points
             .values()
             .map(|point| &point.node)

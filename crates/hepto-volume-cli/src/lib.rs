@@ -148,11 +148,15 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
         if status.uncovered.is_empty() && status.node_local.is_empty() {
             names::namespace(&status, namespace)?;
         }
-        status.volumes.retain(|it| it.namespace() == namespace);
+        status
+            .volumes
+            .retain(|volume| volume.namespace() == namespace);
         status
             .applications
             .retain(|application| application.namespace == *namespace);
-        status.operations.retain(|it| it.namespace == *namespace);
+        status
+            .operations
+            .retain(|operation| operation.namespace == *namespace);
     }
     output(&args.common, &status, list::text(&status))
 }
@@ -169,7 +173,7 @@ fn history(args: &HistoryArgs) -> anyhow::Result<ExitCode> {
             earlier_claim: history.earlier_claim(snapshot).map(|id| id.to_string()),
             ..HistoryEntry::new(node.clone(), snapshot.clone())
         });
-    let entries = Vec::from_iter(entries);
+    let entries: Vec<_> = entries.collect();
     let text = if entries.is_empty() {
         format!("no backups of {}\n", volume.name)
     } else {
@@ -273,7 +277,7 @@ fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
     if let Some(running) = status
         .operations
         .iter()
-        .find(|it| it.namespace == namespace)
+        .find(|operation| operation.namespace == namespace)
     {
         let description = format!(
             "{}.\nIt is cancelled, and the application starts where its data is.",
@@ -321,10 +325,11 @@ fn start(
         warnings.push(doubt.into());
     }
     if let Some(description) = description {
-        let lines = [description + &confirm::ephemeral(&plan) + &confirm::rewind(&plan)]
-            .into_iter()
-            .chain(warnings.iter().filter(|_| !args.yes).cloned());
-        if !confirm::confirm(&Vec::from_iter(lines).join("\n"), args.yes)? {
+        let mut lines = vec![description + &confirm::ephemeral(&plan) + &confirm::rewind(&plan)];
+        if !args.yes {
+            lines.extend(warnings.iter().cloned());
+        }
+        if !confirm::confirm(&lines.join("\n"), args.yes)? {
             return Ok(Exit::Failed.into());
         }
     }

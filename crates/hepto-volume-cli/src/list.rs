@@ -11,7 +11,10 @@ const MAX_TARGETS: usize = 2;
 /// Formats the volumes, notes, the operations in progress, this node's store and the applications.
 pub fn text(status: &VolumesStatus) -> String {
     let row = |volume: &VolumeStatus| {
-        let mut parts = status.applications.iter().flat_map(|it| &it.parts);
+        let mut parts = status
+            .applications
+            .iter()
+            .flat_map(|application| &application.parts);
         let failover = match volume.failover {
             _ if parts.any(|part| part.replicated && part.volumes.contains(&volume.name)) => {
                 "replica"

@@ -14,15 +14,17 @@ pub fn volume<'a>(status: &'a VolumesStatus, name: &str) -> Result<&'a VolumeSta
     let name = name.trim_end_matches('/');
     let matching = volumes
         .clone()
-        .filter(|it| it.name == name || it.id == name);
-    let rank = |it: &&VolumeStatus| {
-        let age = it.last_backup_age_s.unwrap_or(u64::MAX);
-        (it.state == VolumeState::Deleted, age)
+        .filter(|volume| volume.name == name || volume.id == name);
+    let rank = |volume: &&VolumeStatus| {
+        let age = volume.last_backup_age_s.unwrap_or(u64::MAX);
+        (volume.state == VolumeState::Deleted, age)
     };
     matching.min_by_key(rank).ok_or_else(|| {
         let names = volumes.map(|volume| volume.name.as_str());
         // Only the namespace or only the claim was given.
-        let partial = (names.clone()).find(|full| full.split('/').any(|part| part == name));
+        let partial = names
+            .clone()
+            .find(|full| full.split('/').any(|part| part == name));
         let suggestion = partial.or_else(|| closest(name, names));
         suggest(diagnostic!(E_VOLUME_UNKNOWN::volume, name), suggestion)
     })
@@ -73,7 +75,7 @@ pub fn selector(volume: &VolumeStatus) -> String {
 /// Checks that a namespace has a volume.
 pub fn namespace(status: &VolumesStatus, name: &str) -> Result<(), Diagnostic> {
     let volumes = status.volumes.iter();
-    if volumes.clone().any(|it| it.namespace() == name) {
+    if volumes.clone().any(|volume| volume.namespace() == name) {
         return Ok(());
     }
     let first_part = name.split('/').next().unwrap_or(name);
@@ -97,7 +99,11 @@ pub fn group(status: &VolumesStatus, name: &str) -> Result<String, Diagnostic> {
 
 /// Resolves a namespace or a volume to the name under which its operations are listed.
 pub fn application(status: &VolumesStatus, name: &str) -> Result<String, Diagnostic> {
-    if status.operations.iter().any(|it| it.namespace == name) {
+    if status
+        .operations
+        .iter()
+        .any(|operation| operation.namespace == name)
+    {
         return Ok(name.to_owned());
     }
     let group = group(status, name)?;
@@ -119,7 +125,7 @@ pub fn node(nodes: &[String], name: &str) -> Result<(), Diagnostic> {
 }
 
 fn closest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let scored = candidates.map(|it| (strsim::jaro_winkler(name, it), it));
+    let scored = candidates.map(|candidate| (strsim::jaro_winkler(name, candidate), candidate));
     let similar = scored.filter(|(score, _)| *score >= MIN_SIMILARITY);
     Some(similar.max_by(|a, b| a.0.total_cmp(&b.0))?.1)
 }

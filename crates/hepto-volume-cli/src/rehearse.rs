@@ -8,7 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use hepto_control::node_selection::Target;
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::{Diagnostic, Exit};
-use hepto_status::format::{duration, rfc3339};
+use hepto_status::format::{duration, join, rfc3339};
 use hepto_volume::clock;
 use hepto_volume_rehearsal::{Options, Outcome, Rehearsal};
 use schemars::JsonSchema;
@@ -81,9 +81,10 @@ pub struct RehearsalReport {
 
 fn url_path(path: &str) -> Result<String, &'static str> {
     let is_valid = path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
-    is_valid
-        .then(|| path.into())
-        .ok_or("write the percent-encoded path of a URL, starting with \"/\"")
+    if !is_valid {
+        return Err("write the percent-encoded path of a URL, starting with \"/\"");
+    }
+    Ok(path.into())
 }
 
 /// Runs the command.
@@ -180,7 +181,7 @@ fn describe(application: &str, rehearsal: &Rehearsal) -> String {
         ),
     ] {
         if !names.is_empty() {
-            text += &format!("\n{label}: {}.", Vec::from_iter(names.clone()).join(", "));
+            text += &format!("\n{label}: {}.", join(names.iter()));
         }
     }
     text

@@ -10,8 +10,8 @@ use hepto_volume::command::{Command, Plan};
 use hepto_volume::history as backups;
 use hepto_volume::history::{Selection, Selector};
 use hepto_volume::model::RestorePoint;
-use hepto_volume_operations::{BackupRequest, Choice, History, ObjectMode};
 use hepto_volume_objects::{Filter, Preview};
+use hepto_volume_operations::{BackupRequest, Choice, History, ObjectMode};
 
 use crate::args::{OperationArgs, RestoreArgs};
 use crate::progress::Progress;
@@ -48,7 +48,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         let error = result
             .as_ref()
             .err()
-            .and_then(|it| it.downcast_ref::<Diagnostic>());
+            .and_then(|error| error.downcast_ref::<Diagnostic>());
         let Some(error) = error.filter(|error| error.code() == Code::E_VOLUME_RECREATED) else {
             return result;
         };
@@ -98,10 +98,12 @@ impl Restore<'_> {
             return self.prepare_application(&name, filter, &selector);
         };
         self.volume = Some(volume.name.clone());
-        let claim = volume
-            .name
-            .split_once('/')
-            .filter(|_| !volume.namespace().ends_with(':'));
+        let is_host_directory = volume.namespace().ends_with(':');
+        let claim = if is_host_directory {
+            None
+        } else {
+            volume.name.split_once('/')
+        };
         let has_objects = claim.is_some() && volume.state != VolumeState::Excluded;
         if args.selector.is_some() || (!has_objects && (args.objects || args.to.is_some())) {
             return Err(diagnostic!(
@@ -112,8 +114,10 @@ impl Restore<'_> {
         let history = self.session.history(volume, &args.volume)?;
         let is_partial = args.path.is_some() || args.into.is_some();
         // The claim of any instance stands for its database.
-        if let Some((namespace, claim)) =
-            claim.filter(|_| has_objects && !is_partial && history.database.is_some())
+        if let Some((namespace, claim)) = claim
+            && has_objects
+            && !is_partial
+            && history.database.is_some()
         {
             return self.prepare_application(
                 namespace,
@@ -147,13 +151,14 @@ impl Restore<'_> {
             .as_ref()
             .expect("a selection has a snapshot");
         let is_earlier = history.present != Some(history.volume_of(snapshot));
-        let Some((namespace, claim)) = claim.filter(|_| {
-            has_objects && !is_partial && (is_earlier || args.objects || args.to.is_some())
-        }) else {
-            return Ok((
-                self.prepare_volume(&history, &selection)?,
-                Preview::default(),
-            ));
+        let restores_objects =
+            has_objects && !is_partial && (is_earlier || args.objects || args.to.is_some());
+        let (namespace, claim) = match claim {
+            Some(claim) if restores_objects => claim,
+            _ => {
+                let prepared = self.prepare_volume(&history, &selection)?;
+                return Ok((prepared, Preview::default()));
+            }
         };
         // An ID means this volume, whichever claims have had its name.
         let selector = match args.volume.trim_end_matches('/') == volume.id {
@@ -253,7 +258,11 @@ impl Restore<'_> {
         self.doubt = backup.warning.clone().or(self.doubt.take());
         // Other selectors lead to the same backups again, whatever was recreated meanwhile.
         if *selector == Selector::Newest {
-            self.selected = backup.points.values().next().map(|it| it.snapshot.clone());
+            self.selected = backup
+                .points
+                .values()
+                .next()
+                .map(|point| point.snapshot.clone());
         }
         for node in &backup.unreachable {
             eprintln!("warning: {node} does not respond, so its backups are missing");
@@ -305,15 +314,22 @@ fn single_volume<'a>(
     if let Ok(volume) = names::volume(status, name) {
         return Ok(Some(volume));
     }
-    let volumes = status.volumes.iter().filter(|it| it.namespace() == name);
-    let mut all = Vec::from_iter(volumes);
+    let volumes = status
+        .volumes
+        .iter()
+        .filter(|volume| volume.namespace() == name);
+    let mut all: Vec<_> = volumes.collect();
     // The volume that has a name now precedes the deleted ones.
     all.dedup_by(|next, first| next.name == first.name);
     let is_partial = args.path.is_some() || args.into.is_some();
     match all[..] {
         [only] if is_partial || only.state == VolumeState::Excluded => Ok(Some(only)),
         _ if is_partial => {
-            let volumes = Vec::from_iter(all.iter().map(|volume| &*volume.name)).join(", ");
+            let volumes = all
+                .iter()
+                .map(|volume| &*volume.name)
+                .collect::<Vec<_>>()
+                .join(", ");
             let command = suggestions::restore(args);
             let selection = suggestions::selection(selector);
             let mut candidates = String::new();

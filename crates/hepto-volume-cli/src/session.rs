@@ -103,7 +103,8 @@ impl Session {
         if !node.is_master() {
             return Err(diagnostic!(E_VOLUME_COMMAND::agent, node = run.name()).into());
         }
-        let api = RunRecord::read(&run.path).and_then(|it| api_target::last_started(&it.directory));
+        let api = RunRecord::read(&run.path)
+            .and_then(|record| api_target::last_started(&record.directory));
         let api = api.ok_or_else(|| no_service(run))?;
         let members = hepto_status::query_members(run)?;
         let key = cluster_key(run);
@@ -244,7 +245,7 @@ pub fn describe(operation: &Operation) -> String {
 /// `waited` is how long the operation has been waiting for its pods.
 pub fn obstacle(operation: &Operation, waited: Duration) -> Option<String> {
     if !operation.waiting_for.is_empty() {
-        let nodes = Vec::from_iter(operation.waiting_for.iter().map(String::as_str));
+        let nodes: Vec<_> = operation.waiting_for.iter().map(String::as_str).collect();
         return Some(format!("waiting for {}", nodes.join(", ")));
     }
     let cause = operation.waiting_for_pods.clone();

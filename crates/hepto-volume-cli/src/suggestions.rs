@@ -55,9 +55,15 @@ pub fn restore(args: &RestoreArgs) -> CommandLine {
     options.extend(args.path.as_ref().map(|path| option("path", path)));
     options.extend(args.into.as_ref().map(|claim| option("into", claim)));
     options.extend(args.to.as_ref().map(|node| option("to", node)));
-    options.extend(args.objects.then_some(" --objects"));
-    options.extend(args.no_objects.then_some(" --no-objects"));
-    options.extend(args.force.then_some(" --force"));
+    if args.objects {
+        options += " --objects";
+    }
+    if args.no_objects {
+        options += " --no-objects";
+    }
+    if args.force {
+        options += " --force";
+    }
     options += &environment(&args.operation);
     CommandLine {
         namespace: None,

@@ -98,10 +98,14 @@ fn seconds(clock: &str) -> Option<i64> {
         }
         _ => clock,
     };
+    // `parse` would accept a sign.
+    if clock.contains('+') {
+        return None;
+    }
     let fields = clock
         .trim()
         .split(':')
-        .map(|field| field.parse::<u8>().ok().filter(|_| !field.starts_with('+')));
+        .map(|field| field.parse::<u8>().ok());
     let (hours, minutes, seconds) = match fields.collect::<Option<Vec<_>>>()?[..] {
         [hours, minutes] => (hours, minutes, 0),
         [hours, minutes, seconds] => (hours, minutes, seconds),

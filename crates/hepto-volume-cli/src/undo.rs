@@ -9,8 +9,8 @@ use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_volume::command::{Command, Plan};
 use hepto_volume::history::Point;
 use hepto_volume::model::{OperationKind, SnapshotKind, TaskId};
-use hepto_volume_operations::{CommandLine, History};
 use hepto_volume_objects::{CreatedObject, Preview};
+use hepto_volume_operations::{CommandLine, History};
 
 use crate::args::RestoreArgs;
 use crate::session::Session;
@@ -190,7 +190,9 @@ impl Submitted<'_> {
             line.options += " --no-objects";
             line.namespace = (snapshots.len() > 1).then_some(namespace);
         }
-        line.options.extend(args.force.then_some(" --force"));
+        if args.force {
+            line.options += " --force";
+        }
         line.options += &suggestions::environment(&args.operation);
         let id = if is_reference {
             id.clone()

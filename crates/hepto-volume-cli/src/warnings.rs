@@ -43,10 +43,12 @@ pub fn of(plan: &Plan) -> Vec<String> {
                 let text = differ_in_age(&volumes, &others);
                 format!("{text} If they are all one application, roll the others back too: hepto-node volume restore {application} --at {time}")
             });
-            let missing = plan.missing.first().filter(|_| plan.missing.len() < plan.volumes.len());
-            let intact = missing.map(|missing| {
-                format!("A failover also rolls back the intact volumes, unlike: hepto-node volume restore {missing}")
-            });
+            let intact = match plan.missing.first() {
+                Some(missing) if plan.missing.len() < plan.volumes.len() => Some(format!(
+                    "A failover also rolls back the intact volumes, unlike: hepto-node volume restore {missing}"
+                )),
+                _ => None,
+            };
             let replicas = plan.remaining_replicas.first().map(|replica| {
                 format!("Other instances take over from {}, so no backup is used for them. To replace one: hepto-node volume failover {replica}", plan.remaining_replicas.join(", "))
             });
@@ -170,7 +172,12 @@ pub fn about_objects(objects: &Preview) -> Vec<String> {
         ),
     ]);
     warnings.extend(objects.losses.iter().map(|loss| not_restored(loss)));
-    warnings.extend(objects.managers.iter().map(|it| it.advice.clone()));
+    warnings.extend(
+        objects
+            .managers
+            .iter()
+            .map(|manager| manager.advice.clone()),
+    );
     warnings
 }
 

@@ -27,7 +27,11 @@ pub fn published_status(
         step: operation.step.clone(),
     };
     VolumesStatus {
-        volumes: status.volumes.iter().map(|it| volume(it, now)).collect(),
+        volumes: status
+            .volumes
+            .iter()
+            .map(|entry| volume(entry, now))
+            .collect(),
         operations: status.operations.iter().map(operation).collect(),
         uncovered: status.uncovered.clone(),
         node_local: status
@@ -47,8 +51,12 @@ pub fn published_status(
 
 /// Summarizes a node's own report; `None` if it offers no space and stores no backups.
 pub fn store_status(report: &Report) -> Option<StoreStatus> {
-    let stored = (report.volumes.values()).filter(|it| it.facts.repository.is_some());
-    let mut repositories: Vec<String> = stored.map(|it| it.assignment.volume.name()).collect();
+    let stored = report
+        .volumes
+        .values()
+        .filter(|entry| entry.facts.repository.is_some());
+    let mut repositories: Vec<String> =
+        stored.map(|entry| entry.assignment.volume.name()).collect();
     repositories.sort();
     let copies = report
         .volumes
@@ -68,19 +76,19 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
         let restored = backup.standby.snapshot();
         BackupStatus {
             node: backup.node.clone(),
-            snapshot: newest.map(|it| it.id.clone()),
-            time: newest.map(|it| rfc3339(it.time.0)),
+            snapshot: newest.map(|snapshot| snapshot.id.clone()),
+            time: newest.map(|snapshot| rfc3339(snapshot.time.0)),
             age_s: newest.map(age),
-            consistent: newest.map(|it| it.is_consistent),
+            consistent: newest.map(|snapshot| snapshot.is_consistent),
             standby: backup.standby.size().map(|size| StandbyStatus {
                 size,
                 snapshot: restored.map(|snapshot| snapshot.id.clone()),
                 age_s: restored.map(age),
             }),
-            progress: backup.progress.map(|it| BackupProgress {
-                done: it.done,
-                total: it.total,
-                remaining_s: it.remaining_s,
+            progress: backup.progress.map(|progress| BackupProgress {
+                done: progress.done,
+                total: progress.total,
+                remaining_s: progress.remaining_s,
             }),
         }
     };
@@ -107,7 +115,7 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
         only_on_primary: volume.is_only_on_primary,
         backups: volume.backups.iter().map(backup).collect(),
         diverged: volume.diverged.iter().cloned().collect(),
-        expires: volume.expires.map(|it| rfc3339(it.0)),
+        expires: volume.expires.map(|time| rfc3339(time.0)),
     }
 }
 

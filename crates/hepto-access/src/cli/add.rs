@@ -104,9 +104,12 @@ pub fn add(args: &AddArgs, remote: Option<&Remote>) -> anyhow::Result<ExitCode> 
         remote.run(&mut text)?;
         Ok(String::from_utf8(text)?)
     };
-    let Some(directory) = args.output.as_ref().filter(|_| caller().is_none()) else {
-        print(render()?.as_bytes())?;
-        return Ok(ExitCode::SUCCESS);
+    let directory = match &args.output {
+        Some(directory) if caller().is_none() => directory,
+        _ => {
+            print(render()?.as_bytes())?;
+            return Ok(ExitCode::SUCCESS);
+        }
     };
     let write_error = |error| diagnostic!(E_ADMIN_FILE::write, path = directory.display(), error);
     fs::create_dir(directory).map_err(write_error)?;

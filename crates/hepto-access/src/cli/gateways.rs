@@ -74,9 +74,10 @@ pub fn select(session: &Session, mut named: Vec<(String, String)>) -> anyhow::Re
             }),
         }
     }
-    let automatic = gateways.iter_mut().filter(|_| is_automatic);
-    for warning in automatic.filter_map(sort_endpoints) {
-        eprintln!("warning: {warning}");
+    if is_automatic {
+        for warning in gateways.iter_mut().filter_map(sort_endpoints) {
+            eprintln!("warning: {warning}");
+        }
     }
     ensure!(!gateways.is_empty(), diagnostic!(E_ADMIN_GATEWAY));
     Ok(gateways)
@@ -93,7 +94,7 @@ fn sort_endpoints(gateway: &mut Gateway) -> Option<Diagnostic> {
 
 /// Returns the member that is reached at an anchor, or else the one that advertises it.
 fn member_at(session: &Session, anchor: &str) -> Option<String> {
-    let addresses = Vec::from_iter(anchor.to_socket_addrs().ok()?);
+    let addresses: Vec<_> = anchor.to_socket_addrs().ok()?.collect();
     let is_anchor = |endpoint: &SocketAddr| addresses.contains(endpoint);
     let peers = || session.peers.iter();
     let direct = peers().find(|peer| peer.relay.is_none() && peer.endpoint.iter().any(is_anchor));
@@ -131,7 +132,7 @@ mod tests {
             let used = config
                 .lines()
                 .filter_map(|line| line.strip_prefix("Endpoint = "));
-            assert_eq!(Vec::from_iter(used), [expected]);
+            assert_eq!(used.collect::<Vec<_>>(), [expected]);
         }
     }
 }

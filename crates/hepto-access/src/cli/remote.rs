@@ -41,7 +41,7 @@ pub fn kubeconfig() -> Option<PathBuf> {
 
 /// On an administrator's computer, replaces the advice to start a node.
 pub fn explain_missing_node(error: anyhow::Error) -> anyhow::Error {
-    let is_about_node = |it: &&Diagnostic| it.code() == Code::E_TARGET_NONE;
+    let is_about_node = |error: &&Diagnostic| error.code() == Code::E_TARGET_NONE;
     let has_no_node = || node_selection::running_nodes().is_ok_and(|nodes| nodes.is_empty());
     match error.downcast_ref().filter(is_about_node) {
         Some(cause) if kubeconfig().is_some() && has_no_node() => {
@@ -63,9 +63,11 @@ impl Remote {
         let starts_own_server = ["pull", "verify", "import"]
             .iter()
             .any(|name| arguments.iter().take(2).eq(["volume", name]));
-        let Some(path) =
-            kubeconfig().filter(|_| is_listed || (option.is_some() && !starts_own_server))
-        else {
+        let is_forwarded = is_listed || (option.is_some() && !starts_own_server);
+        if !is_forwarded {
+            return Ok(None);
+        }
+        let Some(path) = kubeconfig() else {
             return Ok(None);
         };
         while let Some((_, inner)) = matches.subcommand() {

@@ -110,14 +110,17 @@ impl Session {
             match result {
                 Ok(response) => {
                     self.list.merge(response.entries, Some(&self.authority));
-                    self.stored_on.extend(response.is_stored.then_some(node));
+                    if response.is_stored {
+                        self.stored_on.push(node);
+                    }
                 }
                 Err(error) if node == *own => {
                     anyhow::bail!(diagnostic!(E_ADMIN_COMMAND::service, node, error))
                 }
-                Err(error) => self
-                    .unsupported
-                    .extend(error.is_unsupported().then_some(node)),
+                Err(error) if error.is_unsupported() => {
+                    self.unsupported.push(node);
+                }
+                Err(_) => {}
             }
         }
         Ok(())

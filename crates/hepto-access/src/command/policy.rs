@@ -66,7 +66,7 @@ mod tests {
             ("--remote x logs", 0),
             ("exec logs", 0),
         ] {
-            let arguments = Vec::from_iter(line.split(' ').map(OsString::from));
+            let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
             for (index, scope) in scopes.iter().enumerate() {
                 assert_eq!(
                     authorize(scope, &arguments).is_some(),

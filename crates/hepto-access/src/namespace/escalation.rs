@@ -39,13 +39,13 @@ impl Escalations {
             let bindings = api.list_cached(path).await?;
             bindings
                 .iter()
-                .for_each(|it| escalations.rbac.add_binding(it));
+                .for_each(|binding| escalations.rbac.add_binding(binding));
         }
         for (kind, path) in RELEASES {
             let releases = api.list_cached(path).await?;
             releases
                 .iter()
-                .for_each(|it| escalations.add_release(kind, it));
+                .for_each(|release| escalations.add_release(kind, release));
         }
         Ok(escalations)
     }
@@ -58,7 +58,7 @@ impl Escalations {
             "HelmChart" => &spec["targetNamespace"],
             _ if spec["serviceAccountName"]
                 .as_str()
-                .is_some_and(|it| !it.is_empty()) =>
+                .is_some_and(|account| !account.is_empty()) =>
             {
                 // The account is one of the object's namespace.
                 let records = &spec["storageNamespace"];
@@ -98,7 +98,10 @@ impl Escalations {
 
 /// Whether a binding gives the namespace's ServiceAccounts permissions elsewhere, or the means to get them.
 fn reaches_outside(binding: &Binding, namespace: &str) -> bool {
-    let mut subjects = binding.subjects.iter().map(|it| it.namespace.as_deref());
+    let mut subjects = binding
+        .subjects
+        .iter()
+        .map(|subject| subject.namespace.as_deref());
     if binding.namespace.as_deref() == Some(namespace) {
         let mut privileges = binding.privileges.iter();
         return privileges

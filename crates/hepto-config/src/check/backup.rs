@@ -36,9 +36,10 @@ pub(super) fn backup(
     let texts = file.include.iter().flatten();
     let include: Vec<_> = texts.map(|text| included(text, node, checker)).collect();
     if let Some(disabled) = disabled {
-        let offer = file.space.as_ref().filter(|_| space > Some(0));
+        if space > Some(0) {
+            warn_unused("space", file.space.as_ref(), disabled, checker);
+        }
         let first_included = file.include.iter().flatten().next();
-        warn_unused("space", offer, disabled, checker);
         warn_unused("include", first_included, disabled, checker);
     }
     let mut include: Vec<PathBuf> = include.into_iter().collect::<Option<_>>()?;

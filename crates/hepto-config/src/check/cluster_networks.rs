@@ -181,7 +181,10 @@ fn dual_stack(
 ) -> Option<DualStack> {
     let path = format!("cluster.{key}");
     let Some(texts) = texts else {
-        return (!checker.already_reported("cluster", key)).then_some(None);
+        if checker.already_reported("cluster", key) {
+            return None;
+        }
+        return Some(None);
     };
     let mut valid = Vec::new();
     for text in texts {

@@ -144,7 +144,9 @@ fn combine_addresses(
         .combine_addresses
         .as_ref()
         .filter(|value| *value.get_ref());
-    if let Some(value) = enabled.filter(|_| !provider.is_generic()) {
+    if let Some(value) = enabled
+        && !provider.is_generic()
+    {
         let diagnostic = diagnostic!(
             E_DDNS_SETTING::combine_addresses,
             setting = "ddns.combine_addresses",

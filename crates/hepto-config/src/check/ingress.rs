@@ -8,7 +8,9 @@ use crate::file::IngressSection;
 
 pub(super) fn ingress(file: &IngressSection, has_k3s: bool, checker: &mut Checker<'_>) -> Ingress {
     let opt_in = file.enabled.as_ref().filter(|enabled| *enabled.get_ref());
-    if let Some(enabled) = opt_in.filter(|_| !has_k3s) {
+    if let Some(enabled) = opt_in
+        && !has_k3s
+    {
         checker.report_at(enabled.span(), diagnostic!(W_INGRESS_NO_K3S));
     }
     Ingress {

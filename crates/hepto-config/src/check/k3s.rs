@@ -63,7 +63,10 @@ pub(super) fn k3s(
         args,
         drain: drain.unwrap_or(DEFAULT_DRAIN),
         upgrade_timeout: upgrade_timeout.unwrap_or(DEFAULT_UPGRADE_TIMEOUT),
-        cluster_upgrades: (file.cluster_upgrades.as_ref()).is_some_and(|value| *value.get_ref()),
+        cluster_upgrades: file
+            .cluster_upgrades
+            .as_ref()
+            .is_some_and(|value| *value.get_ref()),
     })
 }
 

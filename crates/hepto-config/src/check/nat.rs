@@ -30,12 +30,17 @@ pub(super) fn reject_overlap(
     key: &str,
     checker: &mut Checker<'_>,
 ) {
-    let Some(name) = file.interface.as_ref().filter(|_| file.is_nat()) else {
+    if !file.is_nat() {
+        return;
+    }
+    let Some(name) = &file.interface else {
         return;
     };
     let interfaces = checker.host_interfaces.unwrap_or_default().iter();
     let shared = interfaces.filter(|interface| interface.has_name(name.get_ref()));
-    let mut addresses = shared.flat_map(|it| &it.addresses).map(IpNet::addr);
+    let mut addresses = shared
+        .flat_map(|interface| &interface.addresses)
+        .map(IpNet::addr);
     if let Some(address) = addresses.find(|address| network.contains(address)) {
         let diagnostic = diagnostic!(E_NET_OVERLAP::host_address, address, network, key);
         checker.report_host_error(name.span(), diagnostic);

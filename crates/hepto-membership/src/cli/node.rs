@@ -73,7 +73,8 @@ pub fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
         NodeCommand::List(args) => list(&args),
         NodeCommand::Apply(args) => apply(args),
         NodeCommand::Revoke(args) => run_decision(&args.order, |membership, sequence| {
-            revoke(membership, sequence, &args.name).map(|it| with_volume_warning(it, &args))
+            revoke(membership, sequence, &args.name)
+                .map(|decision| with_volume_warning(decision, &args))
         }),
         NodeCommand::Accept(args) => run_decision(&args.order, |membership, sequence| {
             let decision = accept(membership, sequence, &args.name)?;
@@ -83,7 +84,8 @@ pub fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
             })
         }),
         NodeCommand::Forget(args) => run_decision(&args.order, |membership, sequence| {
-            forget(membership, sequence, &args.name).map(|it| with_volume_warning(it, &args))
+            forget(membership, sequence, &args.name)
+                .map(|decision| with_volume_warning(decision, &args))
         }),
     }
 }
@@ -185,7 +187,7 @@ fn revoke(
     let is_master = match already_revoked {
         true => facts
             .identity_of(name)
-            .is_some_and(|it| facts.is_master(&it)),
+            .is_some_and(|identity| facts.is_master(&identity)),
         false => other_node(membership, name)?.master,
     };
     let mut consequences = match already_revoked {
@@ -236,15 +238,18 @@ fn accept(
         revoke_accept_lock::accept(facts, sequence, name).map_err(operator::decision_error)?;
     let candidate = facts.candidate(name).unwrap_or_default();
     let identity = fingerprint(&candidate);
-    let applicant = list.applicants.iter().find(|it| it.name == name.as_str());
-    let mut consequences = match applicant.map(|it| it.address) {
+    let applicant = list
+        .applicants
+        .iter()
+        .find(|applicant| applicant.name == name.as_str());
+    let mut consequences = match applicant.map(|applicant| applicant.address) {
         Some(address) => format!(
             "The machine at {address} will become {name}. Its identity is {identity}: if hepto-node status on that machine shows another one, it is a different machine."
         ),
         None => format!("The machine with the identity {identity} will keep the name {name}."),
     };
     let mut revocations = facts.log().revocations.iter();
-    if revocations.any(|it| it.identity == candidate && it.is_in_force) {
+    if revocations.any(|revocation| revocation.identity == candidate && revocation.is_in_force) {
         consequences.push_str("\nThat is the machine which was revoked. If a thief may have copied its disk, reinstall the node instead.");
         if facts.is_master(&candidate) {
             consequences.push_str(
@@ -264,7 +269,7 @@ fn accept(
     if membership
         .needs_key_file
         .iter()
-        .any(|it| it == name.as_str())
+        .any(|applicant| applicant == name.as_str())
     {
         consequences.push_str(
             "\nIt has a retired overlay key, and its hepto-node is too old to receive the current one: update it, or run hepto-node keys rotate afterwards.",

@@ -75,7 +75,9 @@ fn decide(
             outdated.join(", ")
         ));
     }
-    let invited: Vec<NodeName> = (list.invited.iter())
+    let invited: Vec<NodeName> = list
+        .invited
+        .iter()
         .filter_map(|node| node.name.parse().ok())
         .collect();
     if !invited.is_empty() {

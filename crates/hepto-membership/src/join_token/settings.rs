@@ -96,7 +96,8 @@ impl InheritedSettings {
         for (id, ..) in &INHERITED {
             if self.0.get(id) == base.0.get(id) {
                 self.0.remove(id);
-                self.0.extend(new.0.get(id).map(|it| (*id, it.clone())));
+                self.0
+                    .extend(new.0.get(id).map(|value| (*id, value.clone())));
             }
         }
         self
@@ -109,7 +110,10 @@ impl InheritedSettings {
             let table: Table = settings.map(|(k, v)| (k.to_owned(), v.clone())).collect();
             (!table.is_empty()).then(|| (name.to_owned(), table.into()))
         };
-        INHERITED.iter().filter_map(|it| section(it.1)).collect()
+        INHERITED
+            .iter()
+            .filter_map(|setting| section(setting.1))
+            .collect()
     }
 
     pub(super) fn by_id(&self) -> impl Iterator<Item = (u8, &Value)> {

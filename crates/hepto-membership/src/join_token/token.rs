@@ -119,9 +119,8 @@ impl JoinToken {
         }
         let (payload, sum) = bytes
             .split_last_chunk::<CHECKSUM_LENGTH>()
-            .filter(|_| bytes.len() == length)
             .ok_or(TokenError::BadChecksum)?;
-        if *sum != checksum(&cluster, &node, payload) {
+        if bytes.len() != length || *sum != checksum(&cluster, &node, payload) {
             return Err(TokenError::BadChecksum);
         }
         JoinToken::decode(cluster, node, payload).ok_or(TokenError::UnknownFormat)
@@ -169,7 +168,10 @@ impl JoinToken {
                 encoding::encode_v2(&mut bytes, &members, &self.settings)?;
             }
         }
-        let length = Some(bytes.len() + CHECKSUM_LENGTH).filter(|it| *it <= MAX_LENGTH)?;
+        let length = bytes.len() + CHECKSUM_LENGTH;
+        if length > MAX_LENGTH {
+            return None;
+        }
         bytes[1..HEADER_LENGTH].copy_from_slice(&u16::try_from(length).ok()?.to_be_bytes());
         bytes.extend(checksum(&self.cluster, &self.node, &bytes));
         let cluster = &self.cluster;

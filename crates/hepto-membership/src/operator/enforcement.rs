@@ -130,7 +130,9 @@ mod tests {
             nodes: listed.into(),
             ..hepto_status::testing::node_list()
         };
-        let enforcement = nodes.map(|(name, _, it)| (name.to_owned(), it)).into();
+        let enforcement = nodes
+            .map(|(name, _, state)| (name.to_owned(), state))
+            .into();
         let expected = [
             (Outcome::Confirmed, vec!["doc"]),
             (Outcome::Legacy, vec!["happy"]),

@@ -46,7 +46,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
             let contents = revoke_accept_lock::confirm(&membership.facts);
             let decisions: String = contents
                 .iter()
-                .map(|it| format!("\n  {}", describe::statement(it)))
+                .map(|content| format!("\n  {}", describe::statement(content)))
                 .collect();
             Ok(Decision {
                 consequences: format!(

@@ -31,6 +31,10 @@ pub fn run(args: ClusterStatusArgs) -> anyhow::Result<ExitCode> {
             status.text()
         }
     })?;
-    let failure = status.check().filter(|_| args.check);
-    Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
+    if args.check
+        && let Some(failure) = status.check()
+    {
+        return Ok(failure.into());
+    }
+    Ok(ExitCode::SUCCESS)
 }

@@ -149,7 +149,11 @@ fn find(target: &Target) -> anyhow::Result<(RunDirectory, hepto_kube::Target)> {
         .addresses
         .iter()
         .find(|address| address.is_ipv4());
-    let bound = overlay.filter(|_| status.network.firewall == FirewallState::Off);
+    let bound = if status.network.firewall == FirewallState::Off {
+        overlay
+    } else {
+        None
+    };
     let node = api_target::new(role, record.node, &record.directory, bound.copied());
     Ok((run, node))
 }

@@ -39,7 +39,9 @@ mod tests {
     #[test]
     fn every_visible_command_is_listed_once() {
         let root = Cli::command();
-        let visible = root.get_subcommands().filter(|it| !it.is_hide_set());
+        let visible = root
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set());
         let mut expected: Vec<&str> = visible.map(Command::get_name).collect();
         let help = with_grouped_commands(root.clone())
             .render_help()

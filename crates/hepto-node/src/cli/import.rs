@@ -59,15 +59,16 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
         diagnostics.extend(more);
     }
     inventory.label_hosts(&mut diagnostics);
-    diagnostics.sort_by_key(|it| it.span.as_ref().map_or(0, |span| span.start));
+    diagnostics.sort_by_key(|diagnostic| diagnostic.span.as_ref().map_or(0, |span| span.start));
     let source = Source::new(args.inventory.display().to_string(), &text, &[]);
     let report = Report {
         source,
         diagnostics,
     };
     print_diagnostics(&report);
-    let Some(nodes) = nodes.filter(|_| report.errors() == 0) else {
-        return Ok(Exit::BadConfig.into());
+    let nodes = match nodes {
+        Some(nodes) if report.errors() == 0 => nodes,
+        _ => return Ok(Exit::BadConfig.into()),
     };
     let files = files(&nodes, &args)?;
     check_no_conflicts(&files)?;

@@ -35,7 +35,9 @@ pub struct PageArgs {
 pub fn run(args: PageArgs) -> anyhow::Result<ExitCode> {
     let run_directory = node_selection::resolve(&args.target)?;
     let status = hepto_status::query_status(&run_directory)?;
-    if let Some(address) = status.page.filter(|_| !args.share) {
+    if let Some(address) = status.page
+        && !args.share
+    {
         print(format!("http://{}/\n", local_address(address)).as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -93,11 +95,13 @@ fn expect_page(socket: &Path) -> anyhow::Result<()> {
 /// type.
 fn lan_address(interface: &str) -> Result<IpAddr, Diagnostic> {
     let all = getifaddrs().into_iter().flatten();
-    let own = all.filter(|it| it.interface_name == interface);
-    let addresses = own.filter_map(|it| {
-        let address = it.address?;
-        let v4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
-        let v6 = address.as_sockaddr_in6().map(|it| it.ip());
+    let own = all.filter(|entry| entry.interface_name == interface);
+    let addresses = own.filter_map(|entry| {
+        let address = entry.address?;
+        let v4 = address
+            .as_sockaddr_in()
+            .map(|socket| IpAddr::V4(socket.ip()));
+        let v6 = address.as_sockaddr_in6().map(|socket| socket.ip());
         v4.or(v6.filter(|ip| !ip.is_unicast_link_local()).map(IpAddr::V6))
     });
     addresses

@@ -51,8 +51,12 @@ pub fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let status = request_with_retry(&args.target, Client::status)
         .inspect_err(|error| explain_stopped_node(&args.target, error))?;
     print_report(args.json, &status, || format(&status))?;
-    let failure = check(&status, args.strict).filter(|_| args.check);
-    Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
+    if args.check
+        && let Some(failure) = check(&status, args.strict)
+    {
+        return Ok(failure.into());
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A node that cannot start has no status in which to report why.

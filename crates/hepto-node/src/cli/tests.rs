@@ -42,7 +42,12 @@ fn accepted_forms(argument: &Arg) -> impl Iterator<Item = String> {
         false => vec![String::new()],
     };
     let names = names(argument).into_iter();
-    names.flat_map(move |name| Vec::from_iter(forms.iter().map(|form| format!("{name}{form}"))))
+    names.flat_map(move |name| {
+        forms
+            .iter()
+            .map(|form| format!("{name}{form}"))
+            .collect::<Vec<_>>()
+    })
 }
 
 /// Collects all subcommands recursively. Hidden ones are included, because the previous binary
@@ -170,7 +175,7 @@ fn listed_commands_take_a_node_and_no_unexpected_path() {
         let command = name
             .split(' ')
             .try_fold(&root, |parent, word| parent.find_subcommand(word));
-        let arguments = Vec::from_iter(command.expect(name).get_arguments());
+        let arguments: Vec<_> = command.expect(name).get_arguments().collect();
         assert!(
             arguments
                 .iter()

@@ -123,10 +123,11 @@ async fn follow(cluster: &Cluster) -> anyhow::Result<ExitCode> {
                 let is_overdue = line == printed && since.elapsed() > ROLLBACK_TIMEOUT;
                 let is_final =
                     rollout.phase != Phase::Running && (rollout.step.is_none() || is_overdue);
-                match rollout.problem(&Timers::default()).filter(|_| is_final) {
+                match rollout.problem(&Timers::default()) {
+                    _ if !is_final => (line, false),
                     Some(problem) if rollout.phase == Phase::Stopped => return Err(problem.into()),
                     Some(problem) => (problem.to_string(), true),
-                    None => (line, is_final),
+                    None => (line, true),
                 }
             }
             Ok((None, _)) => (

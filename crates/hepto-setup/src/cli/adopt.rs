@@ -279,8 +279,9 @@ impl Adoption {
         steps::rewrite_paths(&mut settings, |path| {
             let relative = path.strip_prefix(&old_storage).ok()?;
             let moved = storage.parent().join(relative);
-            (relative.starts_with(storage.node.as_str()) || (moved.exists() && !path.exists()))
-                .then_some(moved)
+            let is_in_node_directory = relative.starts_with(storage.node.as_str());
+            let has_moved = is_in_node_directory || (moved.exists() && !path.exists());
+            has_moved.then_some(moved)
         });
         if let Some(directory) = &args.bulk_storage {
             steps::set_path(

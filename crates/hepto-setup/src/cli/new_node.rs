@@ -199,8 +199,11 @@ impl NewNode {
         }
         self.plan = Plan::from_config(config, self.is_master);
         self.files.follow(config);
-        let has_setting =
-            |section, key| config.get(section).is_some_and(|it| it.get(key).is_some());
+        let has_setting = |section, key| {
+            config
+                .get(section)
+                .is_some_and(|table| table.get(key).is_some())
+        };
         let mut draft = self.draft_table();
         for (section, key) in REQUIRED_KEYS {
             if !has_setting(section, key)
@@ -217,7 +220,9 @@ impl NewNode {
             anchors.retain(|anchor| others.texts("cluster.anchors").all(|other| other != anchor));
         }
         let earlier = Progress::read(&self.files.config);
-        let applied = (earlier.as_ref()).map(|it| InheritedSettings::of(&it.settings));
+        let applied = earlier
+            .as_ref()
+            .map(|earlier| InheritedSettings::of(&earlier.settings));
         let current = std::mem::take(&mut self.settings);
         // The default key file may be that of another node on this machine.
         let has_keys =
@@ -264,13 +269,18 @@ impl NewNode {
         if !has_run || self.options != Options::default() {
             self.plan.are_anchors_detected |= earlier.detected_anchors == self.plan.anchors;
         }
-        if let Some(uplink) = self.plan.uplink().filter(|_| !has_run)
+        if let Some(uplink) = self.plan.uplink()
+            && !has_run
             && earlier.detected_uplink == Some(Draft::uplink_table(uplink))
         {
-            let mut connected = self.connections.iter().map(|it| &it.interface);
-            let is_connected = connected.any(|it| it.has_name(&uplink.interface));
-            self.options.interface =
-                (all.interface).or(is_connected.then(|| uplink.interface.clone()));
+            let mut connected = self
+                .connections
+                .iter()
+                .map(|connection| &connection.interface);
+            let is_connected = connected.any(|interface| interface.has_name(&uplink.interface));
+            self.options.interface = all
+                .interface
+                .or(is_connected.then(|| uplink.interface.clone()));
             self.plan.forget_uplink();
         }
     }
@@ -384,7 +394,10 @@ impl NewNode {
         if asks_for_offers && !is_pinned && self.plan.cluster_upgrades.is_none() {
             print(UPGRADES_QUESTION.as_bytes())?;
         }
-        let names = self.connections.iter().map(|it| it.interface.name.as_str());
+        let names = self
+            .connections
+            .iter()
+            .map(|connection| connection.interface.name.as_str());
         let names: Vec<&str> = names.collect();
         let mut input = io::stdin().lock();
         let mut output = io::stdout();
@@ -394,9 +407,12 @@ impl NewNode {
     fn with_machine<T>(&self, use_it: impl FnOnce(&Machine<'_>) -> T) -> T {
         let probe_unused = |batch: &[Ipv4Addr], interface: &str| {
             // The kernel's ARP table does not know alternative interface names.
-            let mut all = self.connections.iter().map(|it| &it.interface);
-            let found = all.find(|it| it.has_name(interface));
-            arp::unanswered(batch, found.map_or(interface, |it| &it.name))
+            let mut all = self
+                .connections
+                .iter()
+                .map(|connection| &connection.interface);
+            let found = all.find(|candidate| candidate.has_name(interface));
+            arp::unanswered(batch, found.map_or(interface, |found| &found.name))
         };
         use_it(&Machine {
             connections: &self.connections,
@@ -421,7 +437,7 @@ impl NewNode {
             && self.taken_over.is_none()
             && self.is_first_run()
             && let Some(uplink) = self.plan.uplink()
-            && let Some(route) = self.with_machine(|it| it.route(&uplink.interface, true))
+            && let Some(route) = self.with_machine(|machine| machine.route(&uplink.interface, true))
             && let IpNet::V4(home) = route.network
         {
             cluster_networks::avoid(&mut settings, &self.files.cluster, home);
@@ -463,9 +479,14 @@ impl NewNode {
     pub fn save(&mut self) -> anyhow::Result<()> {
         let detected = self.plan.uplink().filter(|uplink| uplink.is_detected);
         self.progress.detected_uplink = detected.map(Draft::uplink_table);
-        let anchors = self.plan.anchors.clone();
-        self.progress.detected_anchors = anchors.filter(|_| self.plan.are_anchors_detected);
-        Ok((self.files).write_config(&self.config_text()?, &self.progress)?)
+        self.progress.detected_anchors = if self.plan.are_anchors_detected {
+            self.plan.anchors.clone()
+        } else {
+            None
+        };
+        Ok(self
+            .files
+            .write_config(&self.config_text()?, &self.progress)?)
     }
 
     /// Like [`NewNode::save`], for a running node: options of this run are not applied to it.

@@ -51,7 +51,9 @@ pub fn run_upgrades(args: &OptInArgs, enabled: bool) -> anyhow::Result<ExitCode>
     let mut change = format!("[k3s]\ncluster_upgrades = {enabled}\n");
     let directory = config.node_directory();
     let mut removed = "";
-    if let Some(requested) = follower::version_override(&config).filter(|_| !enabled) {
+    if let Some(requested) = follower::version_override(&config)
+        && !enabled
+    {
         // An installation that is in progress is abandoned.
         let version = follower::last_good(&directory).unwrap_or(requested);
         follower::version_file(&directory).save(&version)?;
@@ -143,13 +145,17 @@ impl ConfigFile<'_> {
 /// Whether a reload took place and only the wait for peers or k3s failed.
 fn runs_new_config(error: &anyhow::Error) -> bool {
     let code = error.downcast_ref().map(Diagnostic::code);
-    code.is_some_and(|it| it == Code::E_RELOAD_SLOW || it.topic() == Code::W_K3S_BACKOFF.topic())
+    code.is_some_and(|code| {
+        code == Code::E_RELOAD_SLOW || code.topic() == Code::W_K3S_BACKOFF.topic()
+    })
 }
 
 /// Returns the config with the setting, or `None` if it is malformed. Other keys and comments stay.
 fn with_setting(text: &str, enabled: bool) -> Option<String> {
     let config: Table = text.parse().ok()?;
-    let current = config.get("ingress").and_then(|it| it.get("enabled"));
+    let current = config
+        .get("ingress")
+        .and_then(|section| section.get("enabled"));
     if current.map_or(Some(false), Value::as_bool) == Some(enabled) {
         return Some(text.to_owned());
     }

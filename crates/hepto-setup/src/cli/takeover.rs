@@ -188,7 +188,11 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     for node in &survey.outdated {
         eprintln!("warning: {}", diagnostic!(W_TAKEOVER_RELEASE, node));
     }
-    let without_agent = file.as_ref().filter(|_| agent.is_none() && !args.dry_run);
+    let without_agent = if agent.is_none() && !args.dry_run {
+        file.as_ref()
+    } else {
+        None
+    };
     // With new keys, it does not matter whether the old master runs.
     let obstacle = if args.new_keys {
         None
@@ -200,7 +204,9 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     {
         agent.warn_about_thief(&survey, &files.node);
     }
-    if let Some(error) = obstacle.clone().filter(|_| !args.dry_run) {
+    if let Some(error) = obstacle.clone()
+        && !args.dry_run
+    {
         bail!(error);
     }
     let snapshot = match (file, &agent) {
@@ -330,9 +336,11 @@ fn restored_master(
         return Ok(None);
     }
     let config = install::read_config(files)?;
-    let known = agent
-        .filter(|_| !config.run_directory().exists())
-        .and_then(Agent::known_master);
+    let known = if config.run_directory().exists() {
+        None
+    } else {
+        agent.and_then(Agent::known_master)
+    };
     let order = known.map(|known| restore::generation(&config).cmp(&known.generation));
     let is_current = match order {
         // Another machine has taken over since.
@@ -361,7 +369,10 @@ fn obstacle(
     force: bool,
 ) -> Option<Diagnostic> {
     survey.obstacle(master, force).or_else(|| {
-        let address = old_address::find_responding(without_agent.filter(|_| !force)?)?;
+        if force {
+            return None;
+        }
+        let address = old_address::find_responding(without_agent?)?;
         Some(diagnostic!(E_TAKEOVER_ALIVE::address, address, master))
     })
 }

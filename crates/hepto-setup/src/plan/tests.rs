@@ -23,7 +23,11 @@ fn route(address: &str, router: &str, is_autoconfigured: bool) -> Option<Default
 fn connection(name: &str, ipv4: Option<DefaultRoute>, ipv6: Option<DefaultRoute>) -> Connection {
     let interface = Interface {
         name: name.to_owned(),
-        addresses: ipv4.iter().chain(&ipv6).map(|it| it.address).collect(),
+        addresses: ipv4
+            .iter()
+            .chain(&ipv6)
+            .map(|family| family.address)
+            .collect(),
         ..Interface::default()
     };
     Connection {
@@ -87,10 +91,10 @@ pub fn options(addresses: &[&str]) -> Options {
 }
 
 pub fn addresses(uplink: &Uplink) -> Vec<String> {
-    let family = |it: &crate::uplink::FamilyConfig| match it.gateway {
-        Some(gateway) if gateway.onlink => format!("{} via {} onlink", it.address, gateway.via),
-        Some(gateway) => format!("{} via {}", it.address, gateway.via),
-        None => it.address.to_string(),
+    let family = |family: &crate::uplink::FamilyConfig| match family.gateway {
+        Some(gateway) if gateway.onlink => format!("{} via {} onlink", family.address, gateway.via),
+        Some(gateway) => format!("{} via {}", family.address, gateway.via),
+        None => family.address.to_string(),
     };
     uplink.families().map(family).collect()
 }
@@ -115,7 +119,7 @@ fn detects_a_dual_stack_home() {
     assert_eq!(anchors(&plan), ["2001:db8:1:0:bc1f:6d78:981e:b516"]);
     assert!(plan.lacks_ipv4_anchor());
     let mapped = ["[2001:db8:1::9]:51820", "203.0.113.5:4000"];
-    plan.add_router_endpoints(mapped.iter().map(|it| it.parse().expect("an address")));
+    plan.add_router_endpoints(mapped.iter().map(|text| text.parse().expect("an address")));
     assert_eq!(anchors(&plan)[1..], ["203.0.113.5:4000"]);
     assert!(!plan.lacks_ipv4_anchor());
 }
@@ -255,7 +259,7 @@ fn named_anchors_follow_the_port_and_keep_other_endpoints() {
     };
     let mut plan = host.plan(&named);
     let [by_hand, moved] =
-        ["203.0.113.9:7", "203.0.113.7:51821"].map(|it| it.parse().expect("an address"));
+        ["203.0.113.9:7", "203.0.113.7:51821"].map(|text| text.parse().expect("an address"));
     plan.endpoints.push(by_hand);
     let port = Options {
         port: Some(51821),

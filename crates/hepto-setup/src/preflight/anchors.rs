@@ -147,7 +147,7 @@ fn probe_all(local: &LocalNode, keys: &DerivedKeys, resolved: Vec<Resolved>) -> 
     let mut probed = parallel::map(&others, |(anchor, addresses)| {
         let usable = addresses.iter().filter(|to| local.has_family(to.is_ipv6()));
         let probes = usable.map(|address| probe_address(keys, *address));
-        (anchor.clone(), Vec::from_iter(probes))
+        (anchor.clone(), probes.collect::<Vec<_>>())
     });
     // This home's public addresses. Most routers lack hairpin NAT, so they cannot be probed from
     // here.

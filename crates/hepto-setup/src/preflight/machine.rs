@@ -127,7 +127,8 @@ impl Host {
     /// Unlike hepto-node, containerd has no built-in ones, and it does not get `SSL_CERT_FILE`.
     fn certificate_authorities(&self) -> Option<CheckResult> {
         let mut bundles = hepto_http::SYSTEM_CA_BUNDLES.iter();
-        let exists = bundles.any(|path| fs::metadata(self.path(path)).is_ok_and(|it| it.len() > 0));
+        let exists = bundles
+            .any(|path| fs::metadata(self.path(path)).is_ok_and(|metadata| metadata.len() > 0));
         let warning = || {
             CheckResult::failed(
                 "machine.certificates",

@@ -147,8 +147,9 @@ async fn try_uplink(
         findings.extend(slaac(&network.netns()).await);
     }
     let _ = timeout(PORT_MAPPING_TIMEOUT, port.wait_idle()).await;
-    let is_unsupported =
-        |it: &Outcome| it.route.own.is_ipv4() && matches!(it.state, State::Unsupported);
+    let is_unsupported = |outcome: &Outcome| {
+        outcome.route.own.is_ipv4() && matches!(outcome.state, State::Unsupported)
+    };
     if port.outcomes().iter().any(is_unsupported) {
         sleep_until(discovery_deadline).await;
         let _ = timeout(PORT_MAPPING_TIMEOUT, port.wait_idle()).await;
@@ -165,11 +166,18 @@ async fn try_uplink(
 /// Warns if router advertisements have not given the uplink an IPv6 address.
 async fn slaac(entry: &Netns) -> Option<CheckResult> {
     let interfaces = entry.spawn(hepto_net::interfaces).await.ok()?.ok()?;
-    let uplink = interfaces.iter().find(|it| it.name == hepto_net::UPLINK)?;
+    let uplink = interfaces
+        .iter()
+        .find(|interface| interface.name == hepto_net::UPLINK)?;
     let is_routable =
         |net: &IpNet| matches!(net, IpNet::V6(net) if !net.addr().is_unicast_link_local());
-    (!uplink.addresses.iter().any(is_routable))
-        .then(|| CheckResult::failed("uplink.slaac", diagnostic!(W_PREFLIGHT_SLAAC)))
+    if uplink.addresses.iter().any(is_routable) {
+        return None;
+    }
+    Some(CheckResult::failed(
+        "uplink.slaac",
+        diagnostic!(W_PREFLIGHT_SLAAC),
+    ))
 }
 
 /// Reports the host's addresses and ports that a NAT uplink uses.

@@ -155,7 +155,12 @@ impl Survey {
                 nodes = join(&self.witnesses)
             ));
         }
-        (!force && !self.unreachable.is_empty())
-            .then(|| diagnostic!(E_TAKEOVER_UNREACHABLE, nodes = join(&self.unreachable)))
+        if force || self.unreachable.is_empty() {
+            return None;
+        }
+        Some(diagnostic!(
+            E_TAKEOVER_UNREACHABLE,
+            nodes = join(&self.unreachable)
+        ))
     }
 }

@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn every_config_key_has_one_row() {
-        let settings = SchemaSettings::default().with(|it| it.inline_subschemas = true);
+        let settings = SchemaSettings::default().with(|settings| settings.inline_subschemas = true);
         let schema = settings
             .into_generator()
             .into_root_schema_for::<hepto_config::File>();
@@ -129,9 +129,9 @@ mod tests {
         for (section, table) in properties(schema.as_value()) {
             keys.extend(properties(table).map(|(key, _)| format!("{section}.{key}")));
         }
-        let mut listed = Vec::from_iter(KEYS.iter().map(|(key, _)| *key));
+        let mut listed: Vec<_> = KEYS.iter().map(|(key, _)| *key).collect();
         listed.sort_unstable();
-        assert_eq!(listed, Vec::from_iter(&keys));
+        assert_eq!(listed, keys.iter().collect::<Vec<_>>());
     }
 
     #[test]

@@ -94,6 +94,8 @@ fn resolve(anchor: &str) -> Vec<SocketAddr> {
     if let Some(address) = literal_anchor(anchor) {
         return vec![address];
     }
-    let resolved = (anchor.to_socket_addrs()).or_else(|_| (anchor, DEFAULT_PORT).to_socket_addrs());
+    let resolved = anchor
+        .to_socket_addrs()
+        .or_else(|_| (anchor, DEFAULT_PORT).to_socket_addrs());
     resolved.into_iter().flatten().collect()
 }

@@ -43,7 +43,9 @@ impl Settings {
         let mut inherited = InheritedSettings::of(local);
         inherited.remove("k3s.enabled");
         inherited.remove("cluster.anchors");
-        if let Some(version) = k3s.filter(|_| k3s_binary.is_none()) {
+        if let Some(version) = k3s
+            && k3s_binary.is_none()
+        {
             // The digest belongs to one version and one CPU architecture.
             if agent.and_then(|config| get(config, "k3s.version")?.as_str()) != Some(version) {
                 inherited.remove("k3s.sha256");
@@ -67,11 +69,10 @@ impl Settings {
             "k3s.args",
             (!args.is_empty()).then(|| args.into()),
         );
-        let mut anchors = Vec::from_iter(
-            [master, local]
-                .into_iter()
-                .flat_map(|config| texts(config, "cluster.anchors")),
-        );
+        let mut anchors: Vec<_> = [master, local]
+            .into_iter()
+            .flat_map(|config| texts(config, "cluster.anchors"))
+            .collect();
         anchors.retain(|anchor| !is_lost(anchor));
         anchors.sort_unstable();
         anchors.dedup();
@@ -105,9 +106,12 @@ impl Settings {
 /// The master's arguments. Beside an agent, it is in the agent's zone.
 fn k3s_args(master: &Table, agent: Option<&Table>) -> Vec<String> {
     let args = |config| {
-        let joined = Vec::from_iter(texts(config, "k3s.args")).join("\0");
+        let joined = texts(config, "k3s.args").collect::<Vec<_>>().join("\0");
         let joined = joined.replace("--node-label\0", "--node-label=");
-        Vec::from_iter(joined.split_terminator('\0').map(str::to_owned))
+        joined
+            .split_terminator('\0')
+            .map(str::to_owned)
+            .collect::<Vec<_>>()
     };
     let is_zone = |arg: &String| arg.starts_with("--node-label=topology.kubernetes.io/zone=");
     let mut all = args(master);

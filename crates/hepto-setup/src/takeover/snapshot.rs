@@ -58,7 +58,10 @@ impl Snapshot {
                 .iter()
                 .map(|(node, listing)| (node, listing)),
         );
-        let mut names = Vec::from_iter(copies.iter().map(|(_, stored)| stored.name.as_str()));
+        let mut names: Vec<_> = copies
+            .iter()
+            .map(|(_, stored)| stored.name.as_str())
+            .collect();
         names.dedup();
         let Some(newest) = names.first() else {
             bail!(diagnostic!(
@@ -86,7 +89,9 @@ impl Snapshot {
         };
         let is_wrong_key = error.downcast_ref().map(Diagnostic::code) == Some(Code::E_RESTORE_KEY);
         let older = names.iter().skip_while(|other| **other != name).nth(1);
-        if let Some(older) = older.filter(|_| !is_wrong_key) {
+        if let Some(older) = older
+            && !is_wrong_key
+        {
             eprintln!("To use the previous snapshot, pass --snapshot {older}");
         }
         Err(error)

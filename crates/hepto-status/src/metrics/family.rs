@@ -85,7 +85,7 @@ fn counter(name: &'static str, help: &'static str, value: impl Into<Option<f64>>
 
 /// Returns one unlabelled sample, or none if the value is unknown.
 fn unlabelled(value: Option<f64>) -> Vec<Sample> {
-    Vec::from_iter(value.map(|value| (Vec::new(), value)))
+    value.into_iter().map(|value| (Vec::new(), value)).collect()
 }
 
 /// Converts a boolean to 1 or 0.

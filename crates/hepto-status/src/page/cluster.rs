@@ -50,7 +50,7 @@ pub fn html(status: &ClusterStatus, language: Language) -> String {
         page.problems(&urgent).into(),
     ];
     let collapse = |list| collapsed(strings.hints, hints.len(), list);
-    let homes = Vec::from_iter(status.homes.iter().map(|home| page.home(home)));
+    let homes: Vec<_> = status.homes.iter().map(|home| page.home(home)).collect();
     let document = Document {
         path: "/cluster",
         title: format!("{}: {headline}", status.cluster),
@@ -97,7 +97,11 @@ impl Page<'_> {
 
     fn home(&self, home: &Home) -> Markup {
         let strings = self.language.strings();
-        let nodes = (self.status.nodes.iter()).filter(|node| node.home == home.name);
+        let nodes = self
+            .status
+            .nodes
+            .iter()
+            .filter(|node| node.home == home.name);
         let item = |class, content: Markup| tag("li", &[("class", class)], content);
         let effect = |effect: &Group| match effect.headline.code.chars().next() {
             Some('I') => item("good", self.message(effect)),
@@ -115,7 +119,7 @@ impl Page<'_> {
             tag(
                 "table",
                 &[],
-                Vec::from_iter(nodes.map(|node| self.node(node))),
+                nodes.map(|node| self.node(node)).collect::<Vec<_>>(),
             ),
             tag("h4", &[], strings.if_lost),
             tag("ul", &[("class", "effects")], effects),
@@ -141,12 +145,18 @@ impl Page<'_> {
             (NodeState::Offline, Some(time)) => fill(strings.state_offline, &[&duration(time)]),
             _ => strings.state_unresponsive.into(),
         };
-        let age = node.summary_age_s.filter(|_| !node.is_online());
+        let age = if node.is_online() {
+            None
+        } else {
+            node.summary_age_s
+        };
         let details = [
             age.map(|age| fill(strings.state_ago, &[&last, &duration(age)])),
             node.version()
                 .map(|version| format!("hepto-node {version}")),
-            (node.k3s_version.as_ref()).map(|version| format!("k3s {version}")),
+            node.k3s_version
+                .as_ref()
+                .map(|version| format!("k3s {version}")),
             node.behind.then(|| strings.behind.into()),
         ];
         let mut cell = vec![inventory::highlight(state, node.problem().is_some())];

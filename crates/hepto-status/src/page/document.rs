@@ -87,7 +87,7 @@ pub fn section(title: &str, content: Markup) -> Markup {
 /// Renders a table with a header for each column.
 pub fn table(headers: &[&str], rows: Vec<Markup>) -> Markup {
     let header = |text: &&str| tag("th", &[("scope", "col")], *text);
-    let head = tag("tr", &[], Vec::from_iter(headers.iter().map(header)));
+    let head = tag("tr", &[], headers.iter().map(header).collect::<Vec<_>>());
     tag(
         "table",
         &[],

@@ -14,13 +14,16 @@ pub fn ingress(status: &IngressStatus, language: Language) -> Markup {
         let cells = [tag("th", &[("scope", "row")], header), tag("td", &[], cell)];
         tag("tr", &[], cells)
     };
-    let families = (status.families()).map(|(family, it)| {
+    let families = status.families().map(|(family, reachability)| {
         (
             fill(strings.visitors, &[&family]),
-            reachability(it, language),
+            reachability(reachability, language),
         )
     });
-    let names = (status.names.iter()).map(|name| (name.name.clone(), record(name, language)));
+    let names = status
+        .names
+        .iter()
+        .map(|name| (name.name.clone(), record(name, language)));
     let certificates = (!status.certificates.is_empty()).then(|| {
         let valid = status.valid_certificates();
         let all = status.certificates.len();

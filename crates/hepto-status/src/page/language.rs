@@ -130,7 +130,7 @@ pub fn fill(template: &str, values: &[&dyn fmt::Display]) -> String {
         Some(format!("{value}{rest}"))
     };
     let parts = parts.map(|part| replace(part).unwrap_or_else(|| format!("{{{part}")));
-    start + &String::from_iter(parts)
+    start + &parts.collect::<String>()
 }
 
 #[cfg(test)]

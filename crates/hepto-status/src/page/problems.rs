@@ -99,9 +99,11 @@ fn localize(
 ) -> (Markup, Option<Markup>) {
     let render = |text: &str| with_code_spans(&format(text));
     let english = tag("span", &[("lang", "en")], render(&text.to_string()));
-    match text.french().filter(|_| language == Language::French) {
-        Some(french) => (render(&french.text), french.is_summary.then_some(english)),
-        None => (english, None),
+    match text.french() {
+        Some(french) if language == Language::French => {
+            (render(&french.text), french.is_summary.then_some(english))
+        }
+        _ => (english, None),
     }
 }
 

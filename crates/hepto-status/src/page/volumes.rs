@@ -42,11 +42,12 @@ fn row(volume: &VolumeStatus, language: Language) -> Markup {
         _ if copies.is_empty() => tag("strong", &[], strings.no_backup),
         _ => copies.join(", ").into(),
     }];
-    let degraded = (volume.state == VolumeState::Degraded).then_some(strings.backup_degraded);
-    let diverged = (!volume.diverged.is_empty())
-        .then(|| fill(strings.diverged_copy, &[&volume.diverged.join(", ")]));
-    for note in degraded.map(str::to_owned).into_iter().chain(diverged) {
-        parts.extend([". ".into(), tag("strong", &[], note)]);
+    let mut add_note = |note: &str| parts.extend([". ".into(), tag("strong", &[], note)]);
+    if volume.state == VolumeState::Degraded {
+        add_note(strings.backup_degraded);
+    }
+    if !volume.diverged.is_empty() {
+        add_note(&fill(strings.diverged_copy, &[&volume.diverged.join(", ")]));
     }
     let cells = [tag("th", &[("scope", "row")], name), tag("td", &[], parts)];
     tag("tr", &[], cells)

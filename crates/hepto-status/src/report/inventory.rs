@@ -12,13 +12,16 @@ impl Status {
             return Vec::new();
         };
         let convert = |volume: &VolumeStatus| {
-            let mut parts = (all.applications.iter()).flat_map(|application| &application.parts);
+            let mut parts = all
+                .applications
+                .iter()
+                .flat_map(|application| &application.parts);
             let part = parts.find(|part| part.volumes.contains(&volume.name));
             let successors = part
                 .filter(|part| part.replicated)
                 .into_iter()
                 .flat_map(|part| &part.targets);
-            let successors = Vec::from_iter(successors.map(|target| target.node.clone()));
+            let successors: Vec<_> = successors.map(|target| target.node.clone()).collect();
             let is_automatic = volume.failover == FailoverMode::Automatic
                 && part.is_none_or(|part| !part.needs_command);
             Volume {

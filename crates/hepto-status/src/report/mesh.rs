@@ -61,7 +61,9 @@ impl MeshStatus {
         let nodes = format!("{} of {} nodes reachable", self.reachable, self.members);
         let summary = format!("{nodes}, UDP port {}, MTU {}", self.port_text(), self.mtu);
         let mut lines = vec![summary, join(&self.addresses)];
-        lines.extend(show_identity.then(|| format!("identity {}", self.identity)));
+        if show_identity {
+            lines.push(format!("identity {}", self.identity));
+        }
         for anchor in &self.anchors {
             lines.push(format!("anchor {} {}", anchor.anchor, anchor.state));
         }

@@ -125,11 +125,14 @@ impl NodeList {
                 (false, true) => MemberState::Unmet,
                 (false, false) => MemberState::Unreached,
             },
-            unreached_s: (member.unreachable.as_ref()).map(|it| it.time.as_secs()),
+            unreached_s: member
+                .unreachable
+                .as_ref()
+                .map(|outage| outage.time.as_secs()),
         };
         // An accepted machine can connect at any time, so it is listed before it has.
         let is_absent = |name: &NodeName| {
-            *name != report.own.name && report.members.iter().all(|it| it.name != *name)
+            *name != report.own.name && report.members.iter().all(|member| member.name != *name)
         };
         let accepted = report.facts.log().accepted.iter();
         let absent = accepted
@@ -147,10 +150,10 @@ impl NodeList {
             });
         let invitations = report.facts.log().invitations.iter();
         let invited = invitations
-            .filter(|it| it.until > now.0)
-            .map(|it| InvitedNode {
-                name: it.name.to_string(),
-                until: Timestamp(it.until),
+            .filter(|invitation| invitation.until > now.0)
+            .map(|invitation| InvitedNode {
+                name: invitation.name.to_string(),
+                until: Timestamp(invitation.until),
             });
         NodeList {
             cluster: report.facts.cluster.to_string(),
@@ -282,13 +285,13 @@ impl Applicant {
 pub fn removed_nodes(report: &Report) -> BTreeSet<NodeName> {
     // A forgotten node may have come back as a new one.
     let is_member = |name: &NodeName| {
-        *name == report.own.name || report.members.iter().any(|it| it.name == *name)
+        *name == report.own.name || report.members.iter().any(|member| member.name == *name)
     };
     // Deleting a master's Node removes its etcd member, and one side of a dispute usually returns.
     let is_disputed = |name: &NodeName| {
         let mut conflicts = report.conflicts.iter();
         conflicts.any(
-            |it| matches!(it, Conflict::Dispute { one, other } if one == name || other == name),
+            |conflict| matches!(conflict, Conflict::Dispute { one, other } if one == name || other == name),
         )
     };
     let removed = report.holders.iter().filter(|(name, holder)| {

@@ -33,8 +33,10 @@ impl RotationStatus {
     /// The lines that `status` shows.
     pub(super) fn lines(&self) -> Vec<String> {
         let remaining = duration(self.left_s);
-        let (outdated, waiting): (Vec<&String>, Vec<&String>) =
-            (self.lacking.iter()).partition(|name| self.outdated.contains(name));
+        let (outdated, waiting): (Vec<&String>, Vec<&String>) = self
+            .lacking
+            .iter()
+            .partition(|name| self.outdated.contains(name));
         let mut lines = match (waiting.as_slice(), self.lacking.len()) {
             (_, 0) => vec![format!(
                 "all nodes have the new overlay key; the previous one expires in {remaining}"

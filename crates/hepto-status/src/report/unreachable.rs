@@ -123,7 +123,9 @@ pub fn add_connectivity_problems(
         problems.retain(|problem| problem.code() != Code::E_MESH_ANCHORS);
     }
     let anchors_problem = problems.iter_mut().find(|known| is_about_anchors(known));
-    if let Some(anchors_problem) = anchors_problem.filter(|_| is_isolated(&mesh.members)) {
+    if let Some(anchors_problem) = anchors_problem
+        && is_isolated(&mesh.members)
+    {
         *anchors_problem = with_egress(anchors_problem.clone(), egress);
     }
     problems.extend(isolated);
@@ -135,8 +137,12 @@ pub fn add_connectivity_problems(
 /// comes from the node's own public address, even after a peer has observed the node there.
 /// Nor does one come from a lost master.
 fn clear_if_no_response_is_expected(problems: &mut Vec<Diagnostic>, anchors: &[AnchorReport]) {
-    let is_never_contacted =
-        |it: &AnchorReport| matches!(it.state, AnchorState::ThisNode | AnchorState::OtherFamily);
+    let is_never_contacted = |anchor: &AnchorReport| {
+        matches!(
+            anchor.state,
+            AnchorState::ThisNode | AnchorState::OtherFamily
+        )
+    };
     let is_obsolete = |anchor: &AnchorReport| anchor.state == AnchorState::Obsolete;
     if anchors.iter().all(is_never_contacted) || anchors.iter().any(is_obsolete) {
         problems.retain(|problem| problem.code() != Code::E_MESH_ANCHORS);
@@ -233,7 +239,7 @@ fn isolation_problem(
         let unreachable = member
             .unreachable
             .as_ref()
-            .filter(|it| it.reason == UnreachableReason::Isolated)?;
+            .filter(|outage| outage.reason == UnreachableReason::Isolated)?;
         Some(text!(
             isolation_peer,
             peer = member.name,

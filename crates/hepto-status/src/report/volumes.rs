@@ -215,8 +215,10 @@ impl VolumeStatus {
 
     /// The age in seconds of the last backup, if only a former backup node has one.
     pub fn former_backup_age_s(&self) -> Option<u64> {
+        if self.copies().next().is_some() {
+            return None;
+        }
         self.last_backup_age_s
-            .filter(|_| self.copies().next().is_none())
     }
 
     /// `happy 4 min ago, grumpy none yet`.
@@ -302,8 +304,9 @@ impl StoreStatus {
 impl VolumesStatus {
     /// The volumes that exist or have a diverged copy, those that need attention first.
     pub fn by_urgency(&self) -> Vec<&VolumeStatus> {
-        let is_shown =
-            |it: &&VolumeStatus| it.state != VolumeState::Deleted || !it.diverged.is_empty();
+        let is_shown = |volume: &&VolumeStatus| {
+            volume.state != VolumeState::Deleted || !volume.diverged.is_empty()
+        };
         let mut volumes: Vec<_> = self.volumes.iter().filter(is_shown).collect();
         volumes.sort_by_key(|volume| (volume.diverged.is_empty(), volume.state));
         volumes
@@ -394,7 +397,9 @@ mod tests {
         let protected = |n| volume(&format!("a{n}/data"), VolumeState::Protected, &[Some(1)]);
         let mut status = VolumesStatus::default();
         status.volumes.extend((0..20).map(protected));
-        (status.volumes).push(volume("z/data", VolumeState::Unprotected, &[]));
+        status
+            .volumes
+            .push(volume("z/data", VolumeState::Unprotected, &[]));
         let text = status.text(false);
         assert!(text.starts_with("  volumes  z/data on grumpy: NO BACKUP\n"));
         assert!(text.ends_with("NO BACKUP\n           20 of 21 protected\n"));

@@ -31,7 +31,8 @@ pub(super) fn describe(node: &str, volumes: &[&VolumeStatus], consequence: &str)
     if volumes.is_empty() {
         return String::new();
     }
-    let line = |it: &&VolumeStatus| format!("  {}, backups: {}\n", it.name, it.backups_text());
+    let line =
+        |volume: &&VolumeStatus| format!("  {}, backups: {}\n", volume.name, volume.backups_text());
     let lines: String = volumes.iter().map(line).collect();
     format!("{node} is the primary of these volumes:\n{lines}{consequence}\n")
 }
@@ -107,7 +108,7 @@ pub(super) fn describe_stored(
 /// Lists the diverged copies that `node` keeps.
 pub(super) fn describe_diverged(node: &str, status: &VolumesStatus) -> String {
     let volumes = status.volumes.iter();
-    let diverged = volumes.filter(|volume| volume.diverged.iter().any(|it| it == node));
+    let diverged = volumes.filter(|volume| volume.diverged.iter().any(|holder| holder == node));
     let line = |VolumeStatus { name, .. }: &VolumeStatus| {
         format!(
             "{node} keeps a diverged copy of {name}. It survives only if a master lists it: hepto-node volume history {name}\n"
@@ -149,7 +150,9 @@ mod tests {
     #[test]
     fn only_volumes_with_a_backup_leave_the_only_copy_list() {
         let names = ["blog/cache", "blog/data", "old/data", "wiki/data"];
-        let mut volumes: Volumes = names.map(|it| (it.to_owned(), Volume::default())).into();
+        let mut volumes: Volumes = names
+            .map(|name| (name.to_owned(), Volume::default()))
+            .into();
         let status = sample_volumes();
         assert!(take_backed_up("happy", &mut volumes, &status, true).is_empty());
         let backed_up = take_backed_up("grumpy", &mut volumes, &status, true);

@@ -175,7 +175,7 @@ mod tests {
             (59, 4),
             (29, 6),
         ] {
-            let expected = Vec::from_iter(log.lines().skip(skipped));
+            let expected: Vec<_> = log.lines().skip(skipped).collect();
             assert_eq!(select(log, Some(minutes), None), expected, "{minutes}");
         }
     }

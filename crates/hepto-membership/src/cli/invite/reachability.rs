@@ -30,7 +30,10 @@ pub fn warnings(token: &JoinToken, config: &Config, status: &Status) -> Vec<Diag
     let machine = machine.flat_map(|interface| interface.addresses);
     // A restored master may have all its peers by hole punching.
     let has_anchor = restored_at(config).is_ok_and(|generation| generation == 0)
-        || (mesh.anchors.iter()).any(|anchor| anchor.answers == Some(true));
+        || mesh
+            .anchors
+            .iter()
+            .any(|anchor| anchor.answers == Some(true));
     Reachability {
         addresses: anchors
             .chain(token.members.iter().copied().map(Some))
@@ -51,7 +54,9 @@ impl Reachability {
     fn warnings(&self) -> Vec<Diagnostic> {
         let has_public = |accept: fn(&SocketAddr) -> bool| {
             let mut addresses = self.addresses.iter();
-            addresses.any(|it| it.is_none_or(|it| is_public(it.ip()) && accept(&it)))
+            addresses.any(|address| {
+                address.is_none_or(|address| is_public(address.ip()) && accept(&address))
+            })
         };
         let port = self.port;
         if !has_public(|_| true) {
@@ -76,7 +81,10 @@ mod tests {
 
     fn codes(addresses: &[&str], is_port_known_open: bool) -> Vec<Code> {
         let reachability = Reachability {
-            addresses: addresses.iter().map(|it| literal_anchor(it)).collect(),
+            addresses: addresses
+                .iter()
+                .map(|address| literal_anchor(address))
+                .collect(),
             is_port_known_open,
             port: 51820,
         };

@@ -29,7 +29,7 @@ pub fn read(args: &EnableArgs) -> Result<SetupChange, Diagnostic> {
             names.push(name);
         }
     }
-    let acme = (args.acme_server.as_deref()).map(|url| {
+    let acme = args.acme_server.as_deref().map(|url| {
         let ca_file = args.acme_ca_file.as_deref();
         server(
             url,
@@ -39,7 +39,7 @@ pub fn read(args: &EnableArgs) -> Result<SetupChange, Diagnostic> {
             "--acme-ca-file",
         )
     });
-    let repo = (args.chart_repo.as_deref()).map(|url| {
+    let repo = args.chart_repo.as_deref().map(|url| {
         let ca_file = args.chart_ca_file.as_deref();
         server(
             url,

@@ -29,12 +29,15 @@ impl Contacts {
         let mut contacts = Contacts::default();
         settings
             .texts(ANCHORS)
-            .for_each(|it| contacts.add_anchor(it));
+            .for_each(|anchor| contacts.add_anchor(anchor));
         contacts.anchors = contacts.all.clone();
         let others = token.settings.texts(ANCHORS);
-        let others = others.filter(|anchor| settings.texts(ANCHORS).all(|it| it != *anchor));
+        let others = others.filter(|anchor| settings.texts(ANCHORS).all(|known| known != *anchor));
         others.for_each(|anchor| contacts.add_anchor(anchor));
-        token.members.iter().for_each(|it| contacts.add(*it));
+        token
+            .members
+            .iter()
+            .for_each(|member| contacts.add(*member));
         contacts
     }
 
@@ -58,7 +61,10 @@ impl Contacts {
     /// Adds the `responders` to the anchors if no anchor is among them. The node would otherwise
     /// start with addresses that it cannot reach.
     pub fn keep_responders(&self, responders: &[SocketAddr], settings: &mut InheritedSettings) {
-        if !responders.iter().any(|it| self.anchors.contains(it)) {
+        if !responders
+            .iter()
+            .any(|responder| self.anchors.contains(responder))
+        {
             add_anchors(settings, responders.iter());
         }
     }
@@ -112,10 +118,10 @@ pub fn settings_with_anchors(token: &JoinToken) -> InheritedSettings {
     // A name may have addresses of both families.
     let is_covered = |member: &SocketAddr| {
         let mut anchors = token.settings.texts(ANCHORS).map(literal_anchor);
-        anchors.any(|anchor| anchor.is_none_or(|it| it.is_ipv4() == member.is_ipv4()))
+        anchors.any(|anchor| anchor.is_none_or(|address| address.is_ipv4() == member.is_ipv4()))
     };
     let members = token.members.iter();
-    let missing = members.filter(|it| is_public(it.ip()) && !is_covered(it));
+    let missing = members.filter(|member| is_public(member.ip()) && !is_covered(member));
     add_anchors(&mut settings, missing);
     if settings.texts(ANCHORS).next().is_none() {
         add_anchors(&mut settings, token.members.iter());
@@ -216,7 +222,10 @@ pub(super) mod tests {
     #[test]
     fn missing_ip_family_is_not_reported_as_silence() {
         let code = |outcomes: &[(&str, ContactOutcome)]| {
-            let outcomes: Vec<_> = outcomes.iter().map(|(at, it)| (address(at), *it)).collect();
+            let outcomes: Vec<_> = outcomes
+                .iter()
+                .map(|(at, outcome)| (address(at), *outcome))
+                .collect();
             Contacts::default().unreachable(&outcomes).code()
         };
         let no_ipv6 = ("[2001:db8:1::10]:51820", ContactOutcome::NoRoute);

@@ -72,8 +72,10 @@ fn move_accepted_identity(new: &mut NewNode) -> anyhow::Result<bool> {
     let to = identity::file(&folder);
     let from = identity::file(&from);
     let is_same_file = from.canonicalize().ok() == to.canonicalize().ok();
-    let accepted = fs::read(&from).ok().filter(|_| !is_same_file);
-    let Some(accepted) = accepted.map(zeroize::Zeroizing::new) else {
+    if is_same_file {
+        return Ok(false);
+    }
+    let Ok(accepted) = fs::read(&from).map(zeroize::Zeroizing::new) else {
         return Ok(false);
     };
     // This creates the folder with the right mode.
@@ -98,7 +100,8 @@ pub async fn fetch(token: &JoinToken, new: &mut NewNode, entry: &Netns) -> anyho
     };
     // The earlier identity, if there was one, was lost with its disk.
     atomic_file::remove(&fingerprint_file(&new.files.config))?;
-    (new.files).write_key(&new.files.overlay, &keys.overlay.expose())?;
+    new.files
+        .write_key(&new.files.overlay, &keys.overlay.expose())?;
     save_agent_key(&keys, new)?;
     mark_redeemed(token, new);
     new.save()
@@ -127,7 +130,8 @@ pub fn fetch_while_running(
     };
     // A connected node has the current overlay key, which may be newer than the invitation's.
     if !is_connected {
-        (new.files).write_key(&new.files.overlay, &keys.overlay.expose())?;
+        new.files
+            .write_key(&new.files.overlay, &keys.overlay.expose())?;
     }
     save_agent_key(&keys, new)?;
     mark_redeemed(token, new);
@@ -137,7 +141,7 @@ pub fn fetch_while_running(
 
 fn is_redeemed(token: &JoinToken, new: &NewNode) -> bool {
     let redeemed = new.progress.redeemed.as_ref();
-    redeemed.is_some_and(|it| it.token == Some(token.id())) && new.files.has_all_keys()
+    redeemed.is_some_and(|redeemed| redeemed.token == Some(token.id())) && new.files.has_all_keys()
 }
 
 fn mark_redeemed(token: &JoinToken, new: &mut NewNode) {
@@ -178,7 +182,11 @@ async fn request(
         }
         Err(error) => error,
     };
-    let may_be_same_token = (new.progress.redeemed.as_ref()).is_some_and(|it| it.token.is_none());
+    let may_be_same_token = new
+        .progress
+        .redeemed
+        .as_ref()
+        .is_some_and(|redeemed| redeemed.token.is_none());
     let is_refused = !matches!(
         error,
         RedeemError::Expired | RedeemError::NotSaved | RedeemError::Unreachable(_)

@@ -52,7 +52,7 @@ impl NewNode {
             let (config, warnings) = self.read_config()?;
             let mut fetched = Ok(());
             let last_step = async |entry: &Netns, mapped: &[SocketAddr], found: &[CheckResult]| {
-                let has_failed = found.iter().any(|it| it.level == Level::Error);
+                let has_failed = found.iter().any(|result| result.level == Level::Error);
                 let has_fallback = self.fallback(&mut fallbacks.clone(), found).is_some();
                 // A master needs no keys from other nodes.
                 if has_failed || has_fallback || self.is_master {
@@ -69,10 +69,15 @@ impl NewNode {
             let report = preflight::run_with(&config, &warnings.diagnostics, last_step).await;
             fetched?;
             let next = self.fallback(&mut fallbacks, &report.findings);
-            let Some(uplink) = next.filter(|_| !report.interrupted()) else {
-                return Ok(report);
+            let uplink = match next {
+                Some(uplink) if !report.interrupted() => uplink,
+                _ => return Ok(report),
             };
-            if self.plan.uplink().is_some_and(|it| it.mode == Mode::Nat) {
+            if self
+                .plan
+                .uplink()
+                .is_some_and(|current| current.mode == Mode::Nat)
+            {
                 // The last report will be about the earlier uplink again.
                 print_problems(report)?;
             }
@@ -90,7 +95,7 @@ impl NewNode {
             match report
                 .diagnostics
                 .iter()
-                .any(|it| it.code() == Code::E_NET_OVERLAP)
+                .any(|diagnostic| diagnostic.code() == Code::E_NET_OVERLAP)
             {
                 true if !self.is_master => error.with_fix(text!(setup_lan_overlap_fix)),
                 _ => error,
@@ -100,7 +105,10 @@ impl NewNode {
 
     fn fallback(&self, fallbacks: &mut Fallbacks, found: &[CheckResult]) -> Option<Uplink> {
         let uplink = self.plan.uplink()?;
-        let results: Vec<_> = found.iter().map(|it| (it.check, it.code())).collect();
+        let results: Vec<_> = found
+            .iter()
+            .map(|result| (result.check, result.code()))
+            .collect();
         let is_wireless = Interface::is_wireless("/sys".as_ref(), &uplink.interface);
         self.with_machine(|machine| fallbacks.next(uplink, &results, is_wireless, machine))
     }

@@ -18,7 +18,7 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
                 from_count(value(application)?),
             ))
         });
-        gauge_by(name, &["application"], help, Vec::from_iter(samples))
+        gauge_by(name, &["application"], help, samples.collect())
     };
     vec![
         metric(

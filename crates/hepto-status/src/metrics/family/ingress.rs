@@ -13,8 +13,12 @@ const MAX_HOSTS: usize = 256;
 pub(super) fn collect(status: Option<&IngressStatus>) -> Vec<Metric> {
     let empty = IngressStatus::default();
     let status = status.unwrap_or(&empty);
-    let states = (status.families())
-        .map(|(family, it)| (vec![family.to_lowercase(), it.state.to_string()], 1.0));
+    let states = status.families().map(|(family, reachability)| {
+        (
+            vec![family.to_lowercase(), reachability.state.to_string()],
+            1.0,
+        )
+    });
     let names = status.names.iter();
     let names = names.map(|name| (vec![name.name.clone()], from_bool(name.points_elsewhere)));
     // Several Ingresses may have the same host. The certificate that expires last counts.

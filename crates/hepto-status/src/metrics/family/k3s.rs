@@ -9,7 +9,12 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
     let certificates = k3s
         .into_iter()
         .flat_map(|k3s| [("leaf", &k3s.certificate), ("ca", &k3s.ca_certificate)])
-        .filter_map(|(kind, it)| Some((vec![kind.to_owned()], from_count(it.as_ref()?.expires))));
+        .filter_map(|(kind, certificate)| {
+            Some((
+                vec![kind.to_owned()],
+                from_count(certificate.as_ref()?.expires),
+            ))
+        });
     let datastore = k3s.and_then(|k3s| k3s.datastore);
     vec![
         gauge(

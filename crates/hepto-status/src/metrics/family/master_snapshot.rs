@@ -6,7 +6,11 @@ use crate::report::{Role, Status};
 pub(super) fn collect(status: &Status) -> Vec<Metric> {
     let snapshot = status.master_snapshot.as_ref();
     // Agents only store the master's snapshots. They neither create nor send any.
-    let master = snapshot.filter(|_| status.role == Role::Master);
+    let master = if status.role == Role::Master {
+        snapshot
+    } else {
+        None
+    };
     let latest = master.filter(|snapshot| snapshot.last.is_some());
     vec![
         gauge(

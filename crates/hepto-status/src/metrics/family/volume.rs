@@ -16,17 +16,24 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
     let mut volumes: BTreeMap<&str, &VolumeStatus> = BTreeMap::new();
     for volume in status
         .iter()
-        .flat_map(|it| it.by_urgency())
+        .flat_map(|status| status.by_urgency())
         .take(MAX_VOLUMES)
     {
         volumes.entry(&volume.name).or_insert(volume);
     }
     let samples = |value: &dyn Fn(&VolumeStatus) -> Option<u64>| -> Vec<Sample> {
-        let sample = |it: &&VolumeStatus| Some((vec![it.name.clone()], from_count(value(it)?)));
+        let sample =
+            |volume: &&VolumeStatus| Some((vec![volume.name.clone()], from_count(value(volume)?)));
         volumes.values().filter_map(sample).collect()
     };
     let backed_up = |value: fn(&VolumeStatus) -> Option<u64>| {
-        samples(&|volume| value(volume).filter(|_| volume.needs_backups()))
+        samples(&|volume| {
+            if volume.needs_backups() {
+                value(volume)
+            } else {
+                None
+            }
+        })
     };
     vec![
         gauge_by(

@@ -76,11 +76,10 @@ fn application(application: &Application, language: Language) -> Markup {
         };
         tag("p", &[], [text, tag("small", &[], &*volume.name)])
     };
-    let mut cell = Vec::from_iter(application.volumes.iter().map(backups));
-    cell.extend(
-        cell.is_empty()
-            .then(|| tag("small", &[], strings.no_volume)),
-    );
+    let mut cell: Vec<_> = application.volumes.iter().map(backups).collect();
+    if cell.is_empty() {
+        cell.push(tag("small", &[], strings.no_volume));
+    }
     let ready = application.ready_pods;
     let all = application.pods;
     let nodes = &application.nodes;

@@ -40,20 +40,29 @@ pub fn map(status: &ClusterStatus, language: Language) -> Markup {
         4..=MAX_LARGE_HOMES => (132.0, 110.0, 0.75 - 0.5 / count as f32, "-180 -168 360 342"),
         _ => (110.0, 110.0, 0.75, "-190 -190 380 380"),
     };
-    let places = Vec::from_iter(status.homes.iter().enumerate().map(|(index, home)| {
-        let name = &home.name;
-        let angle = TAU * (first_angle + index as f32 / count as f32);
-        let nodes = Vec::from_iter(status.nodes.iter().filter(|node| node.home == *name));
-        let x = width * angle.cos();
-        let y = height * angle.sin();
-        Place {
-            name,
-            nodes,
-            angle,
-            x,
-            y,
-        }
-    }));
+    let places: Vec<_> = status
+        .homes
+        .iter()
+        .enumerate()
+        .map(|(index, home)| {
+            let name = &home.name;
+            let angle = TAU * (first_angle + index as f32 / count as f32);
+            let nodes: Vec<_> = status
+                .nodes
+                .iter()
+                .filter(|node| node.home == *name)
+                .collect();
+            let x = width * angle.cos();
+            let y = height * angle.sin();
+            Place {
+                name,
+                nodes,
+                angle,
+                x,
+                y,
+            }
+        })
+        .collect();
     let mut paths: [String; 3] = Default::default();
     for (index, from) in places.iter().enumerate() {
         for to in &places[..index] {

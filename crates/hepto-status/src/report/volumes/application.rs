@@ -116,7 +116,7 @@ impl ApplicationStatus {
 
     /// The line that `status` shows.
     pub(super) fn text(&self) -> String {
-        let mut parts = Vec::from_iter(self.parts.iter().map(|part| part.text(1)));
+        let mut parts: Vec<_> = self.parts.iter().map(|part| part.text(1)).collect();
         parts.dedup();
         let parts = parts.join(" and ");
         let recovery = if self.recoverable { &parts } else { "BLOCKED" };
@@ -150,6 +150,6 @@ impl ApplicationPart {
                     minutes => format!("on {node} in about {} h", minutes.div_ceil(60)),
                 },
             );
-        Vec::from_iter(targets).join(", or ")
+        targets.collect::<Vec<_>>().join(", or ")
     }
 }
