@@ -113,7 +113,8 @@ pub(crate) fn run(store: &str, directories: &[&str]) -> Result<Capture> {
     };
     let round = Round {
         directory: env::var("ROUND")?.into(),
-        peers: (directories.iter())
+        peers: directories
+            .iter()
             .map(|directory| vec![caches(&peer).join(volume(directory))])
             .collect(),
     };

@@ -30,7 +30,7 @@ fn check_round_trip(pasted: &str) {
         // Only a token of format 1 has the signer's digest, which encoding needs.
         Ok(token) => {
             for text in [Format::V1, Format::V2]
-                .map(|it| token.encode(it))
+                .map(|format| token.encode(format))
                 .iter()
                 .flatten()
             {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use hepto_base::Timestamp;
 use hepto_fuzz::{cluster, identity, settings};
 use hepto_mesh::core::{
     Core, Effect, Input, MAX_NODES, Output, PeerChange, Saved, SavedMember, Session, Update,
@@ -25,7 +26,7 @@ use libfuzzer_sys::fuzz_target;
 /// Limit per input. Longer sequences find no more bugs.
 const MAX_STEPS: usize = 64;
 /// Unix time in seconds.
-const CLOCK: u64 = 1_800_000_000;
+const CLOCK: Timestamp = Timestamp(1_800_000_000);
 
 fuzz_target!(|data: &[u8]| {
     let mut harness = Harness::new();
@@ -105,7 +106,14 @@ impl Harness {
         };
         let facts = node.report(now).facts;
         let name = "guest".parse().expect("a name");
-        let invited = revoke_accept_lock::invite(&facts, 1 << 8, &name, &guest, &keys, CLOCK + 60);
+        let invited = revoke_accept_lock::invite(
+            &facts,
+            1 << 8,
+            &name,
+            &guest,
+            &keys,
+            CLOCK + Duration::from_secs(60),
+        );
         let operator_statements: Vec<Statement> = invited
             .expect("the keys fit")
             .into_iter()

@@ -13,7 +13,10 @@ fuzz_target!(|data: &[u8]| {
         seal.open(data).is_none(),
         "unauthenticated input must be rejected"
     );
-    let Some((head, rest)) = Header::parse(data).filter(|_| data.len() <= BODY_MAX) else {
+    if data.len() > BODY_MAX {
+        return;
+    }
+    let Some((head, rest)) = Header::parse(data) else {
         return;
     };
     let written = match head.kind {

@@ -59,7 +59,11 @@ fn cpu_limit_throttles_busy_node() {
             usage(run_directory).cpu_throttled >= Some(2)
         })
         .await?;
-        ensure!(usage(run_directory).cpu_us > Some(0));
+        ensure!(
+            usage(run_directory)
+                .cpu_time
+                .is_some_and(|time| !time.is_zero())
+        );
         node.stop(sandbox).await
     });
 }

@@ -28,9 +28,10 @@ impl Kind {
         if text.starts_with("-----begin age encrypted") || text.starts_with(super::MAGIC) {
             return Some(Kind::Encrypted);
         }
-        let (kind, _) = text
-            .rsplit_once('1')
-            .filter(|_| text.len() != X25519_RECIPIENT_LEN)?;
+        if text.len() == X25519_RECIPIENT_LEN {
+            return None;
+        }
+        let (kind, _) = text.rsplit_once('1')?;
         let plugin = kind
             .strip_prefix("age-plugin-")
             .map(|name| name.trim_end_matches('-'));

@@ -159,9 +159,10 @@ impl Identity {
                 (None, None) => return Err(Error::Identity),
             }
         }
-        match keys.is_empty() {
-            true => Err(other.map_or(Error::Identity, Error::Kind)),
-            false => Ok(keys),
+        if keys.is_empty() {
+            Err(other.map_or(Error::Identity, Error::Kind))
+        } else {
+            Ok(keys)
         }
     }
 

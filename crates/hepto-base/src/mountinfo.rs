@@ -48,8 +48,8 @@ pub fn unescape(path: &str) -> PathBuf {
     let mut at = 0;
     while at < bytes.len() {
         let code = path
-            .get(at + 1..at + 4)
-            .filter(|_| bytes[at] == b'\\')
+            .get(at..at + 4)
+            .and_then(|escape| escape.strip_prefix('\\'))
             .and_then(|digits| u8::from_str_radix(digits, 8).ok());
         unescaped.push(code.unwrap_or(bytes[at]));
         at += if code.is_some() { 4 } else { 1 };

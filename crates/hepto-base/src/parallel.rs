@@ -7,7 +7,10 @@ use std::thread;
 pub fn map<T: Sync, R: Send>(items: &[T], probe: impl Fn(&T) -> R + Sync) -> Vec<R> {
     thread::scope(|scope| {
         let probe = &probe;
-        let threads = Vec::from_iter(items.iter().map(|item| scope.spawn(move || probe(item))));
+        let threads: Vec<_> = items
+            .iter()
+            .map(|item| scope.spawn(move || probe(item)))
+            .collect();
         let results = threads.into_iter().filter_map(|thread| thread.join().ok());
         results.collect()
     })

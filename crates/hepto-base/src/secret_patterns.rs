@@ -40,9 +40,10 @@ fn redact_jwts(text: &str) -> String {
     words
         .map(|word| {
             let token = word.trim_end_matches(|c| !is_token_char(c));
-            match token.starts_with("eyJ") && token.matches('.').count() == 2 {
-                true => word.replace(token, HIDDEN),
-                false => word.to_owned(),
+            if token.starts_with("eyJ") && token.matches('.').count() == 2 {
+                word.replace(token, HIDDEN)
+            } else {
+                word.to_owned()
             }
         })
         .collect()
@@ -75,7 +76,10 @@ fn redact_k3s_tokens(text: &str) -> String {
             .rsplit(|c: char| !c.is_ascii_alphanumeric())
             .next()?
             .starts_with("K10");
-        let (user, password) = rest.split_once(':').filter(|_| is_token)?;
+        if !is_token {
+            return None;
+        }
+        let (user, password) = rest.split_once(':')?;
         let end = password
             .find(|c: char| !c.is_ascii_alphanumeric())
             .unwrap_or(password.len());

@@ -32,10 +32,12 @@ impl Wakeup {
     /// Blocks until a wakeup, a signal, the timeout, or until one of `sockets` is readable.
     pub fn wait(&self, sockets: &[BorrowedFd<'_>], timeout: Option<Duration>) {
         let descriptors = sockets.iter().copied().chain([self.0.as_fd()]);
-        let watched = descriptors.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        let mut watched: Vec<_> = descriptors
+            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+            .collect();
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
         // After an error, the caller only checks its state once more than it had to.
-        let _ = poll(&mut Vec::from_iter(watched), timeout.as_ref());
+        let _ = poll(&mut watched, timeout.as_ref());
         let _ = rustix::io::read(&self.0, &mut [0; 8]);
     }
 }

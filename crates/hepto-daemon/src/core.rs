@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_config::Masters;
 use hepto_k3s::argument::API_PORT;
@@ -40,8 +41,8 @@ pub(super) enum Action {
         has_peers: bool,
         /// With HA: the cluster state, and the missing masters if there is no quorum.
         cluster: Option<(Cluster, Option<String>)>,
-        /// Unix time of the latest cluster reset among the serving masters; 0 if there was none.
-        reset_at: u64,
+        /// Time of the latest cluster reset among the serving masters, or the epoch.
+        reset_at: Timestamp,
     },
     /// The tunnel's interface was deleted: exit without teardown. The next start recreates the
     /// interface and adopts everything else.
@@ -55,8 +56,8 @@ pub(super) struct OtherMaster {
     pub is_live: bool,
     /// The datastore state that it publishes.
     pub datastore: Datastore,
-    /// Unix time of that datastore's last cluster reset; 0 if there was none.
-    pub reset_at: u64,
+    /// Time of that datastore's last cluster reset, or the epoch.
+    pub reset_at: Timestamp,
     /// Its k3s server settings, if it publishes them.
     pub server_settings: Option<SettingsDigest>,
 }
@@ -179,8 +180,8 @@ impl Core {
     }
 
     /// Handles the current state of the tunnel's peers. `reset_at` is the time of the last cluster
-    /// reset of this node's datastore, or 0.
-    pub fn on_sessions(&mut self, peers: &[PeerReport], reset_at: u64) -> Vec<Action> {
+    /// reset of this node's datastore, or the epoch.
+    pub fn on_sessions(&mut self, peers: &[PeerReport], reset_at: Timestamp) -> Vec<Action> {
         let session = |peer: &PeerReport| Session {
             public_key: peer.public_key,
             age: peer.last_handshake,
@@ -225,12 +226,12 @@ impl Core {
         ]
     }
 
-    /// Time of the latest cluster reset among the reachable, serving masters; 0 if there was none.
-    fn latest_served_reset(&self) -> u64 {
+    /// Time of the latest cluster reset among the reachable, serving masters, or the epoch.
+    fn latest_served_reset(&self) -> Timestamp {
         let mut masters = self.other_masters();
         masters.retain(|it| it.is_live && it.datastore == Datastore::Serving);
         let served_reset_at = masters.iter().map(|it| it.reset_at);
-        served_reset_at.max().unwrap_or(0)
+        served_reset_at.max().unwrap_or(Timestamp::EPOCH)
     }
 
     /// The current state of the other masters.

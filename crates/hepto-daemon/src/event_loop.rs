@@ -19,6 +19,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
+use hepto_base::Timestamp;
 use hepto_control::{LifecycleRequest, Rejection};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::server_settings::SettingsDigest;
@@ -133,7 +134,7 @@ pub(super) struct EventLoop<'a> {
     /// Contents of the node's `/etc/hosts`.
     hosts: String,
     /// The datastore state and reset time last sent to the mesh.
-    datastore: Option<(Datastore, u64)>,
+    datastore: Option<(Datastore, Timestamp)>,
     /// This master's k3s server settings.
     server_settings: Option<SettingsDigest>,
     started: Instant,

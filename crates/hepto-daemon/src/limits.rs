@@ -104,7 +104,7 @@ impl LimitMonitor {
                 hit: usage.cpu_throttled,
                 machine: machine.map(|machine| u64::from(machine.processors) * 1000),
             },
-            cpu_used_us: usage.cpu_us,
+            cpu_used_us: usage.cpu_time.map(|time| time.as_micros() as u64),
             pids: LimitStatus {
                 limit: limits.pids.map(u64::from),
                 used: usage.pids,

@@ -25,7 +25,10 @@ use crate::core::OtherMaster;
 
 /// The digest of this node's settings; `None` unless it is a master with k3s.
 pub fn digest(config: &Config) -> Option<SettingsDigest> {
-    if !config.is_master() { return None; } let k3s = config.k3s.as_ref()?;
+    if !config.is_master() {
+        return None;
+    }
+    let k3s = config.k3s.as_ref()?;
     let mut networks = [&config.cluster.pod_cidrs, &config.cluster.service_cidrs].map(Vec::clone);
     if !hepto_net::has_ipv6() {
         for list in &mut networks {
@@ -116,7 +119,10 @@ impl Comparison<'_> {
 /// # Errors
 /// `E-K3S-SERVER-SETTINGS`.
 pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), Diagnostic> {
-    if !config.cluster.masters.is_ha() { return Ok(()); } let Some(own) = digest(config) else {
+    if !config.cluster.masters.is_ha() {
+        return Ok(());
+    }
+    let Some(own) = digest(config) else {
         return Ok(());
     };
     // If the node does not respond, the same comparison still keeps k3s from starting.
@@ -124,7 +130,10 @@ pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), 
     let Ok(Ok(status)) = response else {
         return Ok(());
     };
-    if status.role != Role::Agent { return Ok(()); } let Some(k3s) = status.k3s else {
+    if status.role != Role::Agent {
+        return Ok(());
+    }
+    let Some(k3s) = status.k3s else {
         return Ok(());
     };
     let is_master = |name: &str| config.cluster.masters.iter().any(|it| it.as_str() == name);
@@ -161,7 +170,7 @@ mod tests {
             name: name.clone(),
             is_live: *is_live,
             datastore: *datastore,
-            reset_at: 0,
+            reset_at: hepto_base::Timestamp::EPOCH,
             server_settings: args.map(digest),
         });
         check(Comparison {

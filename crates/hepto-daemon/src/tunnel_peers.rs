@@ -129,7 +129,7 @@ pub(crate) mod tests {
             overlay_v4: Some(address.parse().expect("an address")),
             mtu: 1320,
             datastore: hepto_mesh::record::Datastore::Unknown,
-            reset_at: 0,
+            reset_at: hepto_base::Timestamp::EPOCH,
             server_settings: Vec::new(),
         }
     }

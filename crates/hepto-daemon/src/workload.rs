@@ -20,6 +20,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_diagnostic::Diagnostic;
@@ -338,8 +339,8 @@ impl Workload {
         self.lifecycle.handle(now, Event::MissingMasters(missing));
     }
 
-    /// Passes on the time of the latest cluster reset among the serving masters, or 0.
-    pub fn set_served_reset_time(&mut self, reset_at: u64) {
+    /// Passes on the time of the latest cluster reset among the serving masters, or the epoch.
+    pub fn set_served_reset_time(&mut self, reset_at: Timestamp) {
         if self.lifecycle.is_ha_master() && self.is_member() && reset_at > self.reset_at() {
             let since = self.reset_seen_since.get_or_insert_with(Instant::now);
             if since.elapsed() < REJOIN_DELAY {
@@ -398,8 +399,8 @@ impl Workload {
         }
     }
 
-    /// Unix time of the last cluster reset of this node's datastore; 0 if there was none.
-    pub fn reset_at(&self) -> u64 {
+    /// Time of the last cluster reset of this node's datastore, or the epoch.
+    pub fn reset_at(&self) -> Timestamp {
         self.lifecycle.reset_at()
     }
 

@@ -100,7 +100,10 @@ fn back_up(master: Master<'_>, count: usize) -> anyhow::Result<()> {
         // A scheduled backup may have preceded the write.
         master.run(&["volume", "backup", NAMESPACE])?;
         let backups = volume(master)?.backups;
-        let copies = backups.iter().filter(|it| it.snapshot.is_some()).count();
+        let copies = backups
+            .iter()
+            .filter(|backup| backup.snapshot.is_some())
+            .count();
         ensure!(copies >= count, "{copies} of {count} nodes have a backup");
         Ok(())
     })?;

@@ -82,7 +82,10 @@ pub fn check_unique(files: &[File]) -> Result<(), Error> {
     let mut seen = BTreeSet::new();
     for file in files {
         let codes = file.codes.iter().map(|code| &code.name);
-        if let Some(name) = codes.chain(file.texts.keys()).find(|it| !seen.insert(*it)) {
+        if let Some(name) = codes
+            .chain(file.texts.keys())
+            .find(|name| !seen.insert(*name))
+        {
             return Err(format!("{name} is defined in two files").into());
         }
     }
@@ -125,8 +128,8 @@ impl Code {
             reference_note: take_string(&mut reference, "note")?,
         };
         reject_rest(&reference)?;
-        let has_fix =
-            code.reference_fix.is_some() || code.messages.iter().any(|it| it.fix.is_some());
+        let has_fix = code.reference_fix.is_some()
+            || code.messages.iter().any(|message| message.fix.is_some());
         if !has_fix && !name.starts_with("I-") {
             return Err("an error or warning needs a `fix` or a `reference.fix`".into());
         }
@@ -255,10 +258,13 @@ fn add_argument(arguments: &mut Arguments, name: &str, kind: &str) -> Result<(),
 
 /// Checks that the French needs no argument that the English lacks.
 fn check_french(sentences: &[&Sentence], known: &Arguments) -> Result<(), Error> {
-    for french in sentences.iter().filter_map(|it| it.french.as_deref()) {
+    for french in sentences
+        .iter()
+        .filter_map(|sentence| sentence.french.as_deref())
+    {
         if let Some(name) = arguments(french)?
             .keys()
-            .find(|it| !known.contains_key(*it))
+            .find(|placeholder| !known.contains_key(*placeholder))
         {
             return Err(format!("only the French has the placeholder {{{name}}}").into());
         }

@@ -36,7 +36,10 @@ fn read(directory: &Path) -> Result<Vec<File>, Error> {
     for entry in fs::read_dir(directory)? {
         paths.push(entry?.path());
     }
-    paths.retain(|path| path.extension().is_some_and(|it| it == "toml"));
+    paths.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "toml")
+    });
     paths.sort();
     let read = |path: &PathBuf| {
         let file = File::parse(&fs::read_to_string(path)?);

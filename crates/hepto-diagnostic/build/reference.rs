@@ -28,7 +28,10 @@ pub fn page(files: &[File]) -> String {
         for code in &file.codes {
             let hint = if code.is_hint { " (hint)" } else { "" };
             let mut label = format!("{}`{}`{hint}", anchor(&code.name), code.name);
-            let mut note = code.reference_note.as_ref().map(|it| format!("<br>{it}"));
+            let mut note = code
+                .reference_note
+                .as_ref()
+                .map(|note| format!("<br>{note}"));
             for (message, fix) in rows(code) {
                 let label = std::mem::take(&mut label);
                 let note = note.take().unwrap_or_default();

@@ -33,7 +33,10 @@ pub fn constructors(files: &[File]) -> String {
     let mut items = String::new();
     for code in files.iter().flat_map(|file| &file.codes) {
         let identifier = identifier(code);
-        let constructors = code.messages.iter().map(|it| message(&identifier, it));
+        let constructors = code
+            .messages
+            .iter()
+            .map(|variant| message(&identifier, variant));
         let constructors: String = constructors.collect();
         match code.messages[0].variant {
             Some(_) => items += &format!("pub mod {identifier} {{\n{constructors}}}\n"),
@@ -88,9 +91,10 @@ fn constructor(name: &str, arguments: &Arguments, output: &str, data: &str) -> S
         fields += &format!("pub {name}: &'a {field_type},");
         values += &format!("({name:?}, crate::text::Value::{value}),");
     }
-    let (declared, elided) = match arguments.is_empty() {
-        true => ("", ""),
-        false => ("<'a>", "<'_>"),
+    let (declared, elided) = if arguments.is_empty() {
+        ("", "")
+    } else {
+        ("<'a>", "<'_>")
     };
     format!(
         "pub struct {name}{declared} {{ {fields} }}\n\

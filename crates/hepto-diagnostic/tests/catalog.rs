@@ -31,7 +31,7 @@ fn read_all(directory: &Path, extension: &str) -> Vec<String> {
             continue;
         } else if path.is_dir() {
             texts.extend(read_all(&path, extension));
-        } else if path.extension().is_some_and(|it| it == extension) {
+        } else if path.extension().is_some_and(|actual| actual == extension) {
             texts.push(fs::read_to_string(path).expect("UTF-8 text"));
         }
     }

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use ureq::config::ConfigBuilder;
 use ureq::tls::{RootCerts, TlsConfig, TlsConfigBuilder, TlsProvider};
@@ -45,11 +45,14 @@ pub fn read_text(body: &mut Body, max_bytes: u64) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Parses `Retry-After` (RFC 9110 §10.2.3), which is a number of seconds or a date, into seconds.
-pub fn parse_retry_after(value: &str, now: SystemTime) -> Option<u64> {
+/// Parses `Retry-After` (RFC 9110 §10.2.3), which is a number of seconds or a date.
+pub fn parse_retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     match httpdate::parse_http_date(value) {
-        Ok(date) => Some(date.duration_since(now).unwrap_or_default().as_secs()),
-        Err(_) => value.trim().parse().ok(),
+        Ok(date) => {
+            let seconds = date.duration_since(now).unwrap_or_default().as_secs();
+            Some(Duration::from_secs(seconds))
+        }
+        Err(_) => value.trim().parse().ok().map(Duration::from_secs),
     }
 }
 
@@ -69,7 +72,11 @@ mod tests {
             ("-1", None),
             ("", None),
         ] {
-            assert_eq!(parse_retry_after(value, now), expected, "{value}");
+            assert_eq!(
+                parse_retry_after(value, now),
+                expected.map(Duration::from_secs),
+                "{value}"
+            );
         }
     }
 }

@@ -92,8 +92,10 @@ impl<'a> Cursor<'a> {
             '+' | '-' => {
                 let sign = if self.take('-') {
                     "-"
+                } else if self.take('+') {
+                    ""
                 } else {
-                    self.take('+').then_some("")?
+                    return None;
                 };
                 self.peek()?;
                 match self.word()? {
@@ -108,7 +110,9 @@ impl<'a> Cursor<'a> {
 
     /// Returns the items, and whether any comma was present.
     fn list(&mut self, open: char, close: char, depth: usize) -> Option<(Vec<Literal>, bool)> {
-        self.take(open).then_some(())?;
+        if !self.take(open) {
+            return None;
+        }
         let mut items = Vec::new();
         let mut commas = false;
         loop {
@@ -125,7 +129,9 @@ impl<'a> Cursor<'a> {
     }
 
     fn braces(&mut self, depth: usize) -> Option<Literal> {
-        self.take('{').then_some(())?;
+        if !self.take('{') {
+            return None;
+        }
         let mut keys = Vec::new();
         let mut pairs = Vec::new();
         loop {
@@ -226,9 +232,10 @@ impl<'a> Cursor<'a> {
 
     fn code(&mut self, digits: usize, radix: u32) -> Option<u32> {
         let (written, rest) = self.rest.split_at_checked(digits)?;
-        let code = u32::from_str_radix(written, radix)
-            .ok()
-            .filter(|_| !written.starts_with('+'))?;
+        if written.starts_with('+') {
+            return None;
+        }
+        let code = u32::from_str_radix(written, radix).ok()?;
         self.rest = rest;
         Some(code)
     }

@@ -361,9 +361,10 @@ fn check_addresses(
 /// Builds the diagnostic for a duplicate address; only a warning if `may_be_valid`.
 fn same_address(owner: &str, node: &str, net: IpNet, may_be_valid: bool) -> SpannedDiagnostic {
     let address = net.addr();
-    SpannedDiagnostic::new(match may_be_valid {
-        true => diagnostic!(W_INV_ADDR_PRIVATE, other = owner, node, address),
-        false => diagnostic!(E_INV_ADDR_DUP, other = owner, node, address),
+    SpannedDiagnostic::new(if may_be_valid {
+        diagnostic!(W_INV_ADDR_PRIVATE, other = owner, node, address)
+    } else {
+        diagnostic!(E_INV_ADDR_DUP, other = owner, node, address)
     })
 }
 

@@ -35,7 +35,7 @@ fn import(text: &str) -> (Option<super::Nodes>, String) {
         source: Source::new("inventory.ini".to_owned(), text, &[]),
         diagnostics,
     };
-    let nodes = nodes.filter(|_| report.errors() == 0);
+    let nodes = if report.errors() == 0 { nodes } else { None };
     (nodes, report.render(false))
 }
 

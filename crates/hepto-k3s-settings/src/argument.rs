@@ -379,7 +379,8 @@ fn advertised(arguments: &Arguments) -> Option<IpAddr> {
 }
 
 fn joined<T: ToString>(items: &[T]) -> String {
-    Vec::from_iter(items.iter().map(T::to_string)).join(",")
+    let items: Vec<_> = items.iter().map(T::to_string).collect();
+    items.join(",")
 }
 
 #[cfg(test)]

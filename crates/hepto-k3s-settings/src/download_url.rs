@@ -47,9 +47,10 @@ impl FromStr for Version {
         if CHANNELS.contains(&text.to_lowercase().as_str()) || is_series {
             return Err(ParseVersionError::Channel(text.to_owned()));
         }
-        match is_exact(text) {
-            true => Ok(Version(text.to_owned())),
-            false => Err(ParseVersionError::Invalid(text.to_owned())),
+        if is_exact(text) {
+            Ok(Version(text.to_owned()))
+        } else {
+            Err(ParseVersionError::Invalid(text.to_owned()))
         }
     }
 }
@@ -148,7 +149,10 @@ pub fn checksum(text: &str, file: &str) -> Option<Digest> {
         let (digest, name) = line.trim().split_once(char::is_whitespace)?;
         // An asterisk marks binary mode.
         let name = name.trim_start().trim_start_matches('*');
-        (name == file).then(|| digest.parse().ok())?
+        if name != file {
+            return None;
+        }
+        digest.parse().ok()
     })
 }
 

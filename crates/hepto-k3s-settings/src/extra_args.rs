@@ -30,8 +30,9 @@ pub(crate) fn parse(extra: &[String]) -> Result<Vec<Argument>, Vec<usize>> {
             .last()
             .is_some_and(|last| last.name.ends_with("-arg"));
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
-        match name.filter(|_| !(expects_value && carrier)) {
-            Some(name) if !name.is_empty() && !name.starts_with(['-', '=']) => {
+        let is_value = expects_value && carrier;
+        match name {
+            Some(name) if !is_value && !name.is_empty() && !name.starts_with(['-', '=']) => {
                 let (name, value) = match name.split_once('=') {
                     Some((name, value)) => (name, Some(value.to_owned())),
                     None => (name, None),

@@ -151,8 +151,10 @@ pub fn check(name: &str, role: Role) -> Option<Diagnostic> {
     if SERVER_FLAGS.contains(&name) {
         return (role == Role::Agent).then(|| diagnostic!(E_K3S_ARG_ROLE, name));
     }
-    let server_flags = SERVER_FLAGS.iter().filter(|_| role == Role::Server);
-    let mut candidates = Vec::from_iter(COMMON_FLAGS.iter().chain(server_flags).copied());
+    let mut candidates = COMMON_FLAGS.to_vec();
+    if role == Role::Server {
+        candidates.extend(SERVER_FLAGS);
+    }
     candidates.retain(|known| refused_flags::for_flag(known).is_none());
     let unknown = match role {
         Role::Server => diagnostic!(W_K3S_ARG::server, name),

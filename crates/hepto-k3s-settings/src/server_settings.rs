@@ -86,7 +86,10 @@ impl Kind {
             Kind::Switch => matches!(&*last.to_lowercase(), "1" | "t" | "true").to_string(),
             Kind::Text(_) => last.to_owned(),
             Kind::List => items.collect::<Vec<_>>().join(","),
-            Kind::Set => Vec::from_iter(BTreeSet::from_iter(items)).join(","),
+            Kind::Set => {
+                let sorted: BTreeSet<_> = items.collect();
+                sorted.into_iter().collect::<Vec<_>>().join(",")
+            }
         }
     }
 }
@@ -174,9 +177,10 @@ impl fmt::Display for ServerSettings {
                 format!("--{name}={value}")
             })
             .collect();
-        match args.is_empty() {
-            true => f.write_str("the defaults"),
-            false => f.write_str(&args.join(" ")),
+        if args.is_empty() {
+            f.write_str("the defaults")
+        } else {
+            f.write_str(&args.join(" "))
         }
     }
 }
@@ -222,9 +226,10 @@ impl SettingsDigest {
             .filter(|(_, (one, other))| one != other)
             .map(|((name, _), _)| format!("--{name}"))
             .collect();
-        Some(match names.is_empty() {
-            true => "a flag in k3s.args".to_owned(),
-            false => names.join(", "),
+        Some(if names.is_empty() {
+            "a flag in k3s.args".to_owned()
+        } else {
+            names.join(", ")
         })
     }
 }

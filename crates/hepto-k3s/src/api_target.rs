@@ -43,9 +43,10 @@ pub fn new(role: Role, node: String, directory: &Path, bind_address: Option<IpAd
 /// Returns the target for the k3s last started in `directory`, or `None` if there was none. For
 /// commands, which do not have the node's config.
 pub fn last_started(directory: &Path) -> Option<Target> {
-    let role = match config_files::was_server(directory) {
-        true => Role::Server,
-        false => Role::Agent,
+    let role = if config_files::was_server(directory) {
+        Role::Server
+    } else {
+        Role::Agent
     };
     let node = config_files::last_node_name(directory)?;
     let bind_address = config_files::last_bind_address(directory);

@@ -96,10 +96,14 @@ impl Database {
     }
 
     fn verify(&self, bucket: &[u8], nesting: usize) -> Option<()> {
-        self.visit(bucket, &mut |entry| match entry.is_bucket {
-            true if nesting < MAX_NESTING => self.verify(&entry.value, nesting + 1),
-            true => None,
-            false => Some(()),
+        self.visit(bucket, &mut |entry| {
+            if !entry.is_bucket {
+                return Some(());
+            }
+            if nesting >= MAX_NESTING {
+                return None;
+            }
+            self.verify(&entry.value, nesting + 1)
         })
     }
 
@@ -181,7 +185,10 @@ impl Database {
         let offset = id.checked_mul(self.meta.page_size)?;
         let overflow = u32::from_ne_bytes(field(&read(&self.file, offset, PAGE_HEADER)?, 12)?);
         let length = (u64::from(overflow) + 1) * self.meta.page_size;
-        (length <= MAX_PAGE_BYTES).then(|| read(&self.file, offset, length as usize))?
+        if length > MAX_PAGE_BYTES {
+            return None;
+        }
+        read(&self.file, offset, length as usize)
     }
 }
 

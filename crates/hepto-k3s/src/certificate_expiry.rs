@@ -108,8 +108,8 @@ impl Certificates {
     pub fn read(directory: &Path, role: Role) -> Certificates {
         let data = host_path(directory, DATA_DIR);
         let earliest = |agent: &[&str], server: &[&str]| {
-            let server = server.iter().filter(|_| role == Role::Server);
-            let files = server.chain(agent).map(|name| data.join(name));
+            let server = if role == Role::Server { server } else { &[] };
+            let files = server.iter().chain(agent).map(|name| data.join(name));
             files
                 .filter_map(|file| Expiry::read(&file))
                 .min_by_key(|expiry| expiry.not_after)

@@ -7,7 +7,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{diagnostic, log};
 
 use super::config_files::{ConfigDir, remove};
@@ -15,19 +17,18 @@ use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
 use super::{Error, Role, etcd_snapshot, ha};
 
 /// Holds the reset time, in Unix seconds, of the cluster that this node belongs to.
-const RESET_TIME_FILE: &str = "refounded";
+pub(crate) const RESET_TIME_FILE: &str = "refounded";
 /// Requests a reset at the next start of k3s. Holds the time of the request.
-const REQUEST_FILE: &str = "refounds";
+pub(crate) const REQUEST_FILE: &str = "refounds";
 /// k3s creates this when a reset begins, and refuses another while it exists (`ResetFile` in its
 /// pkg/etcd).
 const RESET_FLAG: &str = "server/db/reset-flag";
 /// Relative to k3s's data directory.
 const DATASTORE_DIR: &str = "server/db";
 
-/// Returns the time of the last cluster reset of the node in `<storage>/<node>`, in Unix seconds; 0
-/// for never.
-pub fn last_reset_at(directory: &Path) -> u64 {
-    read(directory, RESET_TIME_FILE).unwrap_or(0)
+/// Returns the time of the last cluster reset of the node in `<storage>/<node>`; the epoch for never.
+pub fn last_reset_at(directory: &Path) -> Timestamp {
+    read(directory, RESET_TIME_FILE).unwrap_or(Timestamp::EPOCH)
 }
 
 /// Requests a cluster reset at the next start of k3s: from the
@@ -36,7 +37,7 @@ pub fn last_reset_at(directory: &Path) -> u64 {
 ///
 /// # Errors
 /// Fails if the request cannot be written.
-pub fn request(directory: &Path, timestamp: u64) -> Result<(), Error> {
+pub fn request(directory: &Path, timestamp: Timestamp) -> Result<(), Error> {
     write(directory, REQUEST_FILE, timestamp)
 }
 
@@ -53,8 +54,9 @@ pub(crate) fn begin(directory: &Path) -> Result<Option<String>, Error> {
 }
 
 /// Records that k3s has completed the reset, and returns the reset time.
-pub(crate) fn finish(directory: &Path) -> Result<u64, Error> {
-    let timestamp = read(directory, REQUEST_FILE).unwrap_or_else(|| last_reset_at(directory) + 1);
+pub(crate) fn finish(directory: &Path) -> Result<Timestamp, Error> {
+    let timestamp = read(directory, REQUEST_FILE)
+        .unwrap_or_else(|| last_reset_at(directory) + Duration::from_secs(1));
     write(directory, RESET_TIME_FILE, timestamp)?;
     remove(&etcd_snapshot::restore_path(directory))?;
     ConfigDir::open(host_path(directory, CONFIG_DIR))?.remove(REQUEST_FILE)?;
@@ -63,27 +65,27 @@ pub(crate) fn finish(directory: &Path) -> Result<u64, Error> {
 
 /// Records that k3s is about to join a cluster that was reset at `joined`. A master's older
 /// datastore is moved aside.
-pub(crate) fn adopt(directory: &Path, role: Role, joined: u64) -> Result<(), Error> {
+pub(crate) fn adopt(directory: &Path, role: Role, joined: Timestamp) -> Result<(), Error> {
     if joined <= last_reset_at(directory) {
         return Ok(());
     }
     if role == Role::Server && ha::has_etcd(directory) {
         let datastore = host_path(directory, DATA_DIR).join(DATASTORE_DIR);
-        let aside = datastore.with_file_name(format!("db.before-{joined}"));
+        let aside = datastore.with_file_name(format!("db.before-{}", joined.0));
         fs::rename(&datastore, &aside).map_err(|error| Error::file("move", &datastore, error))?;
         log!(WARN, diagnostic!(W_K3S_REFOUNDED), aside = %aside.display());
     }
     write(directory, RESET_TIME_FILE, joined)
 }
 
-fn read(directory: &Path, name: &str) -> Option<u64> {
+fn read(directory: &Path, name: &str) -> Option<Timestamp> {
     let text = fs::read_to_string(host_path(directory, CONFIG_DIR).join(name)).ok()?;
-    text.trim().parse().ok()
+    text.trim().parse().ok().map(Timestamp)
 }
 
-fn write(directory: &Path, name: &str, timestamp: u64) -> Result<(), Error> {
+fn write(directory: &Path, name: &str, timestamp: Timestamp) -> Result<(), Error> {
     let etc = ConfigDir::open(host_path(directory, CONFIG_DIR))?;
-    etc.write(name, format!("{timestamp}\n").as_bytes())
+    etc.write(name, format!("{}\n", timestamp.0).as_bytes())
 }
 
 #[cfg(test)]
@@ -95,7 +97,7 @@ mod tests {
         let node = tempfile::tempdir().expect("create directory");
         let path = node.path();
         assert!(!is_requested(path));
-        request(path, 7).expect("request reset");
+        request(path, Timestamp(7)).expect("request reset");
         assert!(is_requested(path));
         assert_eq!(
             begin(path).expect("begin reset"),
@@ -114,9 +116,13 @@ mod tests {
         assert!(!host_path(path, DATA_DIR).join(RESET_FLAG).exists());
         assert_eq!(
             (last_reset_at(path), finish(path).expect("finish reset")),
-            (0, 7)
+            (Timestamp::EPOCH, Timestamp(7))
         );
-        assert!(!is_requested(path) && !etcd_snapshot.exists() && last_reset_at(path) == 7);
+        let stored = fs::read(host_path(path, CONFIG_DIR).join(RESET_TIME_FILE));
+        assert_eq!(stored.expect("read reset time"), b"7\n");
+        assert!(
+            !is_requested(path) && !etcd_snapshot.exists() && last_reset_at(path) == Timestamp(7)
+        );
     }
 
     #[test]
@@ -125,8 +131,9 @@ mod tests {
         let data = host_path(node.path(), DATA_DIR);
         let wal = data.join("server/db/etcd/member/wal");
         fs::create_dir_all(&wal).expect("a datastore");
-        let adopt =
-            |timestamp| adopt(node.path(), Role::Server, timestamp).expect("adopt reset time");
+        let adopt = |seconds| {
+            adopt(node.path(), Role::Server, Timestamp(seconds)).expect("adopt reset time")
+        };
         adopt(0);
         assert!(wal.exists());
         adopt(9);

@@ -21,7 +21,7 @@ use super::version::KubernetesVersion;
 use super::{Arguments, Error, Role, Secret, Settings, argument};
 
 /// k3s's config file.
-const CONFIG: &str = "config.yaml";
+pub(crate) const CONFIG: &str = "config.yaml";
 /// DNS resolvers for pods.
 const RESOLV_CONF: &str = "resolv.conf";
 /// Marker file: hepto-node created this cluster, so the defaults for new clusters apply.
@@ -195,7 +195,11 @@ pub fn prepare(settings: &mut Settings, has_etcd: bool) -> Result<bool, Error> {
             etc.created_by_hepto(&host_path(&settings.directory, DATA_DIR))?;
     }
     settings.arguments.has_etcd = has_etcd;
-    settings.held = held_server_settings(settings, &etc).filter(|_| has_etcd);
+    settings.held = if has_etcd {
+        held_server_settings(settings, &etc)
+    } else {
+        None
+    };
     ensure_password(&settings.directory)?;
     write_resolv_conf(&resolv_conf(&settings.directory), &settings.resolv_conf)?;
     let running = digest_with(settings, &with_former_masters(settings));
@@ -221,10 +225,11 @@ fn held_server_settings(settings: &Settings, etc: &ConfigDir) -> Option<ServerSe
     let arguments = &settings.arguments;
     let directory = &settings.directory;
     let is_master = arguments.role == Role::Server && arguments.is_ha() && was_server(directory);
-    let previous = ServerSettings::parse(
-        &etc.read(CONFIG)
-            .filter(|text| is_master && !text.contains('\0'))?,
-    );
+    if !is_master {
+        return None;
+    }
+    let config = etc.read(CONFIG).filter(|text| !text.contains('\0'))?;
+    let previous = ServerSettings::parse(&config);
     (previous != ServerSettings::of(arguments)).then_some(previous)
 }
 

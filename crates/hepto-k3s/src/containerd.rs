@@ -74,9 +74,10 @@ pub fn prepare(
         );
     }
     drop_ins.write(SYNC_FILE, SYNC_CONFIG.as_bytes())?;
-    match can_lower {
-        true => drop_ins.remove(OOM_SCORE_FILE),
-        false => drop_ins.write(OOM_SCORE_FILE, OOM_SCORE_CONFIG.as_bytes()),
+    if can_lower {
+        drop_ins.remove(OOM_SCORE_FILE)
+    } else {
+        drop_ins.write(OOM_SCORE_FILE, OOM_SCORE_CONFIG.as_bytes())
     }
 }
 

@@ -137,9 +137,10 @@ fn inspect(path: &Path) -> rusqlite::Result<Option<Defect>> {
         let detail = found.lines().last().unwrap_or_default();
         return Ok(Some(Defect::Corrupt(detail.to_owned())));
     }
-    let query = match connection.table_exists(None, "kine")? {
-        true => "SELECT 1 FROM kine WHERE name = '/registry/namespaces/kube-system'",
-        false => "SELECT 1 FROM sqlite_schema",
+    let query = if connection.table_exists(None, "kine")? {
+        "SELECT 1 FROM kine WHERE name = '/registry/namespaces/kube-system'"
+    } else {
+        "SELECT 1 FROM sqlite_schema"
     };
     let has_content = connection.prepare(query)?.exists([])?;
     Ok((!has_content).then_some(Defect::Empty))

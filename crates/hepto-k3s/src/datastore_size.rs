@@ -31,9 +31,10 @@ impl DatastoreSize {
     /// Measures the datastore of the master in `<storage>/<node>`, whose `k3s.args` are `args`.
     /// Returns `None` if there is none yet.
     pub(crate) fn read(directory: &Path, args: &[String]) -> Option<DatastoreSize> {
-        let (file, quota_bytes) = match ha::has_etcd(directory) {
-            true => (etcd_version::database(directory), quota(args)),
-            false => (datastore::path(directory), None),
+        let (file, quota_bytes) = if ha::has_etcd(directory) {
+            (etcd_version::database(directory), quota(args))
+        } else {
+            (datastore::path(directory), None)
         };
         let bytes = fs::metadata(file).ok()?.len();
         Some(DatastoreSize { bytes, quota_bytes })
@@ -52,7 +53,10 @@ impl DatastoreSize {
 
     /// Returns the quota warning for `status`, if any.
     pub(crate) fn diagnostic(self) -> Option<Diagnostic> {
-        let quota = self.quota_bytes.filter(|_| self.is_nearly_full())? >> 20;
+        if !self.is_nearly_full() {
+            return None;
+        }
+        let quota = self.quota_bytes? >> 20;
         Some(diagnostic!(
             W_K3S_ETCD_QUOTA,
             percent = NEARLY_FULL_PERCENT,

@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn reads_the_version_of_the_last_valid_transaction() {
         let directory = tempfile::tempdir().unwrap();
-        let version = || EtcdVersion::of_data(directory.path()).map(|it| it.to_string());
+        let version = || EtcdVersion::of_data(directory.path()).map(|version| version.to_string());
         assert_eq!(version(), None);
         let file = database(directory.path());
         write_etcd_database(&file, "3.7.0");

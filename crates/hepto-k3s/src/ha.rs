@@ -24,7 +24,7 @@ pub(crate) const WAL_DIR: &str = "server/db/etcd/member/wal";
 /// An agent receives this certificate when it joins.
 const AGENT_CERTIFICATE: &str = "agent/client-kubelet.crt";
 /// Marker file: k3s was started to bootstrap the cluster. Removed once there is a datastore.
-const BOOTSTRAP_MARKER: &str = "founds-cluster";
+pub(crate) const BOOTSTRAP_MARKER: &str = "founds-cluster";
 /// Holds the etcd member name, from the first start on.
 pub(crate) const MEMBER_NAME_FILE: &str = "server/db/etcd/name";
 /// k3s creates this when the member has been removed from etcd.
@@ -32,9 +32,9 @@ const TOMBSTONE: &str = "server/db/etcd/tombstone";
 /// Server-only data: the datastore, keys and manifests.
 const SERVER_DIR: &str = "server";
 /// The kubeconfig that a server writes.
-const KUBECONFIG: &str = "k3s.yaml";
+pub(crate) const KUBECONFIG: &str = "k3s.yaml";
 /// Marker file: this master has left etcd. Removed once its data is moved aside.
-const LEFT_MARKER: &str = "left-masters";
+pub(crate) const LEFT_MARKER: &str = "left-masters";
 /// Long enough for a removed master to receive a new list of masters, and to reload.
 const REJOIN_DELAY: Duration = Duration::from_secs(20);
 
@@ -151,8 +151,10 @@ pub fn last_join(directory: &Path, role: Role) -> Join {
         return Join::Reset { from: None };
     }
     let as_master = role == Role::Server && config_files::was_server(directory);
-    let target = config_files::last_join_target(directory).filter(|_| as_master);
-    target.map_or(Join::Implicit, Join::Via)
+    if !as_master {
+        return Join::Implicit;
+    }
+    config_files::last_join_target(directory).map_or(Join::Implicit, Join::Via)
 }
 
 /// Records whether k3s is about to bootstrap the cluster. The marker is removed once a datastore

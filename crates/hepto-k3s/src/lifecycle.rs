@@ -32,6 +32,7 @@ mod view;
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
 
 use self::cluster::HaState;
@@ -130,7 +131,7 @@ impl Lifecycle {
 
     /// Sets the time of the last cluster reset, and whether another one is pending.
     #[must_use]
-    pub fn with_cluster_reset(mut self, timestamp: u64, reset_pending: bool) -> Self {
+    pub fn with_cluster_reset(mut self, timestamp: Timestamp, reset_pending: bool) -> Self {
         if let Some(ha) = &mut self.mesh.ha {
             ha.reset_at = timestamp;
             ha.reset_pending = reset_pending;
@@ -274,13 +275,15 @@ impl Lifecycle {
     /// Returns the time at which to create the sandbox, or `None` while there is no k3s to start or
     /// the mesh has not converged.
     fn begins_at(&self) -> Option<Instant> {
-        let at = match self.stage {
+        if !self.upgrade.has_binary() {
+            return None;
+        }
+        match self.stage {
             Stage::Waiting { since } if self.has_run => Some(since),
             Stage::Waiting { since } => self.mesh.first_start(since),
             Stage::Lost { until } => Some(until),
             _ => None,
-        };
-        at.filter(|_| self.upgrade.has_binary())
+        }
     }
 
     /// Performs the transitions that depend only on the mesh, the binary or the time.

@@ -18,7 +18,7 @@ use hepto_diagnostic::Diagnostic;
 use serde_json::{Value, json};
 
 use crate::paths::{CONFIG_DIR, host_path};
-use crate::{Error, datastore, etcd_snapshot, ha};
+use crate::{Error, cluster_reset, config_files, datastore, etcd_snapshot, ha};
 
 const ENCRYPTION_CONFIG: &str = "server/cred/encryption-config.json";
 const NODE_PASSWORD: &str = "/etc/rancher/node/password";
@@ -26,11 +26,11 @@ const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 const CONFIG_FILES: [&str; 7] = [
     "token",
     "agent-token",
-    "k3s.yaml",
-    "founds-cluster",
-    "left-masters",
-    "refounded",
-    "refounds",
+    ha::KUBECONFIG,
+    ha::BOOTSTRAP_MARKER,
+    ha::LEFT_MARKER,
+    cluster_reset::RESET_TIME_FILE,
+    cluster_reset::REQUEST_FILE,
 ];
 
 /// Returns the paths that tie a node to its cluster's CAs and masters. Some may not exist.
@@ -72,7 +72,7 @@ pub fn reset_server(directory: &Path, secrets_key: &[u8; 32]) -> Result<(), Diag
     );
     paths.extend(list(&ha::data(directory, "server/cred")).filter(|path| *path != encryption));
     // It may name another master.
-    paths.push(host_path(directory, CONFIG_DIR).join("config.yaml"));
+    paths.push(host_path(directory, CONFIG_DIR).join(config_files::CONFIG));
     paths.push(etcd);
     for path in paths {
         let removed = if path.is_dir() {

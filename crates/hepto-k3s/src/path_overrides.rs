@@ -46,7 +46,11 @@ fn update(
     for name in HOST_PROGRAMS {
         update_link(&overrides.join(name), find_on_host(name))?;
     }
-    let setpriv = find_on_host("setpriv").filter(|_| wraps_shim);
+    let setpriv = if wraps_shim {
+        find_on_host("setpriv")
+    } else {
+        None
+    };
     update_wrapper(&overrides.join(SHIM), setpriv)
 }
 

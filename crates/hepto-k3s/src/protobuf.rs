@@ -24,7 +24,9 @@ pub fn fields(mut message: &[u8]) -> Option<Vec<Field<'_>>> {
 
 fn varint<'a>(input: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
     let encoded = input.split_off(..input.iter().position(|byte| *byte < 0x80)? + 1)?;
-    let value = (encoded.iter()).rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f));
+    let value = encoded
+        .iter()
+        .rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f));
     Some((value, encoded))
 }
 

@@ -132,9 +132,10 @@ fn expect_ok(component: Text, response: Result<api_request::Response, Error>) ->
         Some(check.split(" failed").next().unwrap_or(check))
     });
     let checks = failed.collect::<Vec<_>>().join(", ");
-    Err(match checks.is_empty() {
-        true => describe_status(component, response.status),
-        false => text!(k3s_probe_checks_failed, component, checks),
+    Err(if checks.is_empty() {
+        describe_status(component, response.status)
+    } else {
+        text!(k3s_probe_checks_failed, component, checks)
     })
 }
 

@@ -67,9 +67,10 @@ impl Task {
             Urgency::Urgent => conditions.is_ready,
             Urgency::Overdue => true,
         };
-        let interval = match conditions.is_ready {
-            true => RETRY_INTERVAL,
-            false => UNREADY_RETRY_INTERVAL,
+        let interval = if conditions.is_ready {
+            RETRY_INTERVAL
+        } else {
+            UNREADY_RETRY_INTERVAL
         };
         let is_recent = |at| now.saturating_duration_since(at) < interval;
         is_allowed && !self.attempted.is_some_and(is_recent)
@@ -98,9 +99,12 @@ impl Maintenance {
         now: Instant,
         wall: SystemTime,
     ) -> Option<&'static str> {
-        let renews = (self.renewal).needs_restart(renewal(observed, wall), conditions, now);
+        let renews = self
+            .renewal
+            .needs_restart(renewal(observed, wall), conditions, now);
         let defragments =
-            (self.defragmentation).needs_restart(defragmentation(observed), conditions, now);
+            self.defragmentation
+                .needs_restart(defragmentation(observed), conditions, now);
         let reason = match (renews, defragments) {
             (true, _) => "its certificates are due for renewal",
             (false, true) => "etcd is close to its quota and needs defragmentation",

@@ -13,6 +13,7 @@ mod start;
 
 use std::time::{Duration, Instant};
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic, log, text};
 use hepto_kube::{Enter, K3sState, Kube, MeshView, Target, Task};
 use hepto_sandbox::{self as sandbox, Sandbox};
@@ -58,8 +59,8 @@ pub struct Started {
 pub struct Report {
     /// Host PID of the running k3s.
     pub pid: Option<i32>,
-    /// Seconds until k3s is started again.
-    pub retry_in_s: Option<u64>,
+    /// Time until k3s is started again.
+    pub retry_in: Option<Duration>,
     /// "waiting for" and the precondition that is not met yet.
     pub waiting_for: Option<String>,
     /// The last error. Cleared when the node is ready.
@@ -124,13 +125,12 @@ impl Supervisor {
     ) -> Result<Started, (Error, Sandbox)> {
         let role = ha::role(&settings.directory, settings.arguments.role);
         let is_leaving = role != settings.arguments.role;
-        let changed = match is_leaving {
+        let changed = if is_leaving {
             // A leaving master keeps the settings with which it was started.
-            true => Ok(false),
-            false => {
-                let has_etcd = ha::has_etcd(&settings.directory);
-                config_files::prepare(&mut settings, has_etcd)
-            }
+            Ok(false)
+        } else {
+            let has_etcd = ha::has_etcd(&settings.directory);
+            config_files::prepare(&mut settings, has_etcd)
         };
         let changed = match changed {
             Ok(changed) => changed,
@@ -233,8 +233,8 @@ impl Supervisor {
                 self.probe = None;
                 vec![event]
             }
-            done = start::disk_done(disk_work) => Vec::from_iter(self.on_disk(done)),
-            event = self.coordinator.recv() => Vec::from_iter(event),
+            done = start::disk_done(disk_work) => self.on_disk(done).into_iter().collect(),
+            event = self.coordinator.recv() => event.into_iter().collect(),
         }
     }
 
@@ -293,9 +293,9 @@ impl Supervisor {
         };
         Report {
             pid: lifecycle.pid().and(self.host_pid),
-            retry_in_s: lifecycle
+            retry_in: lifecycle
                 .retry_at()
-                .map(|at| at.saturating_duration_since(now).as_secs()),
+                .map(|at| at.saturating_duration_since(now)),
             waiting_for: awaited.map(|awaited| format!("waiting for {awaited}")),
             last_error: last_error.or_else(|| self.startup_error(lifecycle)),
         }
@@ -341,7 +341,10 @@ impl Supervisor {
     /// Returns the events for an exit of k3s.
     fn on_exit(&mut self, status: sandbox::Status) -> Vec<Event> {
         self.set_k3s_state(K3sState::Stopped);
-        let mut events = Vec::from_iter(self.has_joined().then_some(Event::Joined));
+        let mut events = Vec::new();
+        if self.has_joined() {
+            events.push(Event::Joined);
+        }
         if let Some(timestamp) = self.finish_cluster_reset() {
             events.push(Event::ResetCompleted { timestamp });
             return events;
@@ -361,7 +364,7 @@ impl Supervisor {
     }
 
     /// Returns the reset time if the exited k3s was started for a cluster reset and completed it.
-    fn finish_cluster_reset(&self) -> Option<u64> {
+    fn finish_cluster_reset(&self) -> Option<Timestamp> {
         let directory = &self.settings.directory;
         let log = host_path(directory, LOG_PATH);
         if !config_files::was_reset(directory)
@@ -421,7 +424,11 @@ impl Supervisor {
 fn target(settings: &Settings, role: Role) -> Target {
     let arguments = &settings.arguments;
     let overlay = arguments.addresses.first().copied();
-    let bind_address = overlay.filter(|_| arguments.bind_overlay);
+    let bind_address = if arguments.bind_overlay {
+        overlay
+    } else {
+        None
+    };
     api_target::new(
         role,
         arguments.node.to_string(),

@@ -145,10 +145,11 @@ impl Upgrade {
     pub fn new(persisted: PersistedState, timeout: Duration) -> Self {
         Upgrade {
             desired: Desired::Pending,
-            fallback: persisted
-                .last_started
-                .clone()
-                .filter(|_| persisted.is_running),
+            fallback: if persisted.is_running {
+                persisted.last_started.clone()
+            } else {
+                None
+            },
             last_started: persisted.last_started,
             last_good: persisted.last_good,
             settings: None,
@@ -313,12 +314,11 @@ impl Upgrade {
     /// Records that the datastore of `from` was restored. A failed attempt is remembered while it
     /// is still configured; a superseded one is dropped.
     pub fn rolled_back(&mut self, from: BinaryInfo) {
-        let desired = self.is_desired();
-        self.attempt = self
-            .attempt
-            .take()
-            .and_then(Attempt::rolled_back)
-            .filter(|_| desired);
+        self.attempt = if self.is_desired() {
+            self.attempt.take().and_then(Attempt::rolled_back)
+        } else {
+            None
+        };
         self.last_started = Some(from);
     }
 
@@ -340,7 +340,9 @@ impl Upgrade {
         else {
             return false;
         };
-        let is_reverted = self.desired().is_some_and(|it| it.sha256 == from.sha256);
+        let is_reverted = self
+            .desired()
+            .is_some_and(|desired| desired.sha256 == from.sha256);
         let (previous, tried, reason) = match stage {
             // The config names the previous one again: that is a downgrade, and it is refused.
             _ if is_reverted => (Some(to.clone()), from, obstacle.to_owned()),
@@ -409,13 +411,12 @@ impl Upgrade {
             return None;
         }
         self.exits += 1;
-        (self.exits >= MAX_EXITS)
-            .then(|| {
-                self.fail(format!(
-                    "it exited {MAX_EXITS} times before it was ready: {reason}"
-                ))
-            })
-            .flatten()
+        if self.exits < MAX_EXITS {
+            return None;
+        }
+        self.fail(format!(
+            "it exited {MAX_EXITS} times before it was ready: {reason}"
+        ))
     }
 
     /// Returns the time at which to call [`Upgrade::handle_timeout`].

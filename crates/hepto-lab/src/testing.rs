@@ -10,7 +10,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(45);
 /// Polls `condition` until it holds.
 #[track_caller]
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, || condition().then_some(()));
+    wait_for(what, || if condition() { Some(()) } else { None });
 }
 
 /// Calls `poll` until it returns a value.

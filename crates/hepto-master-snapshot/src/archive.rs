@@ -58,7 +58,8 @@ impl Datastore {
 
     fn of(format: u32) -> Option<Self> {
         let all = [Datastore::Sqlite, Datastore::Etcd];
-        all.into_iter().find(|it| it.format() == format)
+        all.into_iter()
+            .find(|datastore| datastore.format() == format)
     }
 
     /// Returns the path to restore it to, given `<storage>/<node>`.

@@ -153,7 +153,9 @@ impl Job {
         let datastore = self.copy_datastore(&copy)?;
         // Keep timestamps strictly increasing, even if the clock was set back: both here and on the
         // agents, the latest snapshot is identified by its name.
-        let last = (store.labeled(&self.node).iter())
+        let last = store
+            .labeled(&self.node)
+            .iter()
             .map(|(snapshot, _)| snapshot.made)
             .max();
         let earliest = last.map_or(Timestamp(0), |last| Timestamp(last.0 + 1));

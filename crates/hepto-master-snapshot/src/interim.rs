@@ -100,9 +100,12 @@ impl Changes {
             && let Ok(bytes) = fs::read(path).map(zeroize::Zeroizing::new)
             && let Ok(saved) = Saved::decode(&bytes, &job.cluster)
         {
-            let members = (saved.members.iter()).map(|peer| &peer.record.content().identity[..]);
+            let members = saved
+                .members
+                .iter()
+                .map(|peer| &peer.record.content().identity[..]);
             let statements = saved.log.iter().map(|entry| entry.statement.raw());
-            let parts = Vec::from_iter(members.chain(statements)).concat();
+            let parts = members.chain(statements).collect::<Vec<_>>().concat();
             let membership = crate::store::digest(&mut &parts[..]).ok();
             self.has_other_change |= membership != self.membership;
             self.peer_store_modified = modified;
@@ -136,7 +139,9 @@ impl Changes {
         if self.writes >= BULK_WRITES && self.deferred_polls < MAX_BULK_POLLS {
             return false;
         }
-        let is_object_due = (self.objects.values())
+        let is_object_due = self
+            .objects
+            .values()
             .any(|(bucket, is_changed)| *is_changed && bucket.has_token(OBJECT_LIMIT, now));
         (is_object_due || self.has_other_change) && self.total.has_token(TOTAL_LIMIT, now)
     }

@@ -30,9 +30,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use hepto_base::{Seconds, Timestamp};
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_base::sync::{Wakeup, lock};
+use hepto_base::{Seconds, Timestamp};
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_net::Netns;
@@ -152,13 +152,24 @@ impl MasterSnapshots {
             operator_key: operator_key_path(&config.path, &config.cluster.name),
             master: config.is_master(),
             wanted,
-            every: if config.is_master() { settings.every } else { None },
+            every: if config.is_master() {
+                settings.every
+            } else {
+                None
+            },
         })
     }
 
     fn reports(&self) -> impl Iterator<Item = Report> {
-        let own = self.producer.iter().map(|worker| worker.shared.lock().report.clone());
-        own.chain(self.receiver.iter().map(|receiver| lock(&receiver.report).clone()))
+        let own = self
+            .producer
+            .iter()
+            .map(|worker| worker.shared.lock().report.clone());
+        own.chain(
+            self.receiver
+                .iter()
+                .map(|receiver| lock(&receiver.report).clone()),
+        )
     }
 
     /// Returns the warning for a cluster with volumes, if this master is not going to have a snapshot.
@@ -286,12 +297,16 @@ impl hepto_service::Service for MasterSnapshots {
                 .iter()
                 .map(|(name, error)| format!("{name} {error}"))
                 .collect();
-            problems.push(if errors.is_empty() { diagnostic!(W_SNAPSHOT_COPIES::too_few, count, wanted) } else { diagnostic!(
+            problems.push(if errors.is_empty() {
+                diagnostic!(W_SNAPSHOT_COPIES::too_few, count, wanted)
+            } else {
+                diagnostic!(
                     W_SNAPSHOT_COPIES::push_failed,
                     count,
                     wanted,
                     errors = errors.join("; ")
-                ) });
+                )
+            });
         }
         problems
     }
@@ -350,7 +365,11 @@ fn wanted_copies(is_master: bool, may_copy: bool, agents: usize) -> usize {
 fn start_receiver(config: &Config, requests: &Service) -> Option<Arc<Receiver>> {
     let keep = config.snapshot.keep;
     let space = config.snapshot.space;
-    let is_only_master = config.cluster.masters.iter().all(|master| *master == config.node.name);
+    let is_only_master = config
+        .cluster
+        .masters
+        .iter()
+        .all(|master| *master == config.node.name);
     if !requests.may_serve(access::MASTER_SNAPSHOT) || keep == 0 || space == 0 || is_only_master {
         return None;
     }

@@ -61,8 +61,8 @@ pub(super) fn run(
     };
     let age = latest
         .as_ref()
-        .map(|last| last.made.until(Timestamp::now()));
-    let schedule = Schedule::new(every, agents, age.map(Duration::from_secs), Instant::now());
+        .map(|last| Timestamp::now().duration_since(last.made));
+    let schedule = Schedule::new(every, agents, age, Instant::now());
     let mut scheduled = Track::new(schedule, latest);
     let mut interim = None::<Track>;
     let mut generation = job.generation();
@@ -141,7 +141,10 @@ fn follow_changes(
 /// Lists the scheduled and requested snapshots, oldest first.
 fn history(job: &Job) -> Vec<MasterSnapshot> {
     let labeled = job.store().labeled(&job.node).into_iter();
-    Vec::from_iter(labeled.filter_map(|(snapshot, label)| (!label.interim).then_some(snapshot)))
+    labeled
+        .filter(|(_, label)| !label.interim)
+        .map(|(snapshot, _)| snapshot)
+        .collect()
 }
 
 /// Updates the report, and returns the latest snapshot of the history.
@@ -152,7 +155,7 @@ fn publish(
     interim: Option<&Track>,
 ) -> Option<MasterSnapshot> {
     let stored = history(job);
-    let holders = Vec::from_iter(schedule.holders().cloned());
+    let holders: Vec<_> = schedule.holders().cloned().collect();
     let report = &mut shared.lock().report;
     if holders.len() < report.holders.len() {
         report.holder_lost = Some(Instant::now());

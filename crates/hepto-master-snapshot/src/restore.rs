@@ -13,6 +13,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_base::atomic_file;
@@ -39,7 +40,7 @@ const RESTORED: &str = "mesh/restored";
 pub const PEER_STORE: &str = "mesh/book";
 
 /// 2025-01-01. An earlier time means that the clock is not set.
-const MIN_PLAUSIBLE_TIME: u64 = 1_735_689_600;
+const MIN_PLAUSIBLE_TIME: Timestamp = Timestamp(1_735_689_600);
 
 /// What the surviving nodes know, which may be newer than the snapshot.
 #[derive(Default)]
@@ -229,19 +230,18 @@ pub fn restored_at(config: &Config) -> Result<u64, Diagnostic> {
         return Ok(restored_at);
     }
     let modified = fs::metadata(&path).and_then(|file| file.modified());
-    let modified = modified.map_or(0, |modified| Timestamp::from(modified).0);
-    match modified >= MIN_PLAUSIBLE_TIME {
-        true => {
-            tracing::info!(path = %path.display(), "this file was emptied by a power failure; rewriting it");
-            let text = format!("{modified}\n");
-            atomic_file::write(&path, 0o600, text.as_bytes()).map_err(read_error)?;
-            Ok(modified)
-        }
-        false => Err(diagnostic!(
+    let modified = modified.map_or(Timestamp::EPOCH, Timestamp::from);
+    if modified >= MIN_PLAUSIBLE_TIME {
+        tracing::info!(path = %path.display(), "this file was emptied by a power failure; rewriting it");
+        let text = format!("{}\n", modified.0);
+        atomic_file::write(&path, 0o600, text.as_bytes()).map_err(read_error)?;
+        Ok(modified.0)
+    } else {
+        Err(diagnostic!(
             E_STORAGE::restore_time_invalid,
             path = path.display(),
             file
-        )),
+        ))
     }
 }
 
@@ -367,10 +367,12 @@ fn stage(
         Datastore::Etcd => {
             etcd_snapshot::bump_revision_for(&datastore, generation)?;
             // The lower bound guards against an unset clock.
-            let now = Timestamp::now().0.max(contents.metadata.created_at.0 + 1);
-            let known = [staging, &config.node_directory()].map(cluster_reset::last_reset_at);
-            let before = known.into_iter().max().unwrap_or(0);
-            cluster_reset::request(staging, now.max(before + 1))?;
+            let resets = [staging, &config.node_directory()].map(cluster_reset::last_reset_at);
+            let latest = resets
+                .into_iter()
+                .fold(contents.metadata.created_at, Timestamp::max);
+            let reset_at = Timestamp::now().max(latest + Duration::from_secs(1));
+            cluster_reset::request(staging, reset_at)?;
         }
     }
     let synced =

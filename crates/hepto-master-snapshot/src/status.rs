@@ -1,7 +1,7 @@
 //! The snapshot types that appear in `status --json` and on the control socket. Their doc comments
 //! are the descriptions in the JSON schemas.
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,7 @@ pub struct InterimSnapshot {
     /// The file's name.
     pub name: String,
     /// Its age in seconds.
-    pub age_s: u64,
+    pub age_s: Seconds,
     /// On the master: the agents that confirmed an intact copy at their last check.
     pub on: Vec<String>,
 }
@@ -35,7 +35,7 @@ pub struct MasterSnapshotStatus {
     /// File name of the latest snapshot on this node's disk.
     pub last: Option<String>,
     /// Its age in seconds.
-    pub age_s: Option<u64>,
+    pub age_s: Option<Seconds>,
     /// Its size in bytes.
     pub size: Option<u64>,
     /// Number of snapshots stored on this node.
@@ -46,11 +46,11 @@ pub struct MasterSnapshotStatus {
     pub wanted: usize,
     /// On the master: the interval in seconds; `null` if snapshots are created only on request.
     #[serde(default)]
-    pub every_s: Option<u64>,
+    pub every_s: Option<Seconds>,
     /// On the master: the agents that confirmed an intact copy at their last check.
     pub on: Vec<String>,
     /// On the master: seconds until the next snapshot.
-    pub next_in_s: Option<u64>,
+    pub next_in_s: Option<Seconds>,
     /// The interim snapshot, which the other fields do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interim: Option<InterimSnapshot>,

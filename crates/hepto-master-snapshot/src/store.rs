@@ -85,8 +85,10 @@ impl MasterSnapshotStore {
                 })
             })
             .collect();
-        let masters = (snapshots.iter()).filter_map(|snapshot| Some(parse_name(&snapshot.name)?.0));
-        let has_one_master = BTreeSet::from_iter(masters).len() == 1;
+        let masters = snapshots
+            .iter()
+            .filter_map(|snapshot| Some(parse_name(&snapshot.name)?.0));
+        let has_one_master = masters.collect::<BTreeSet<_>>().len() == 1;
         snapshots.sort_by_cached_key(|MasterSnapshot { name, made, .. }| {
             (
                 has_one_master.then(|| self.label(name).generation),
@@ -176,9 +178,10 @@ impl MasterSnapshotStore {
         let mut latest = Vec::new();
         let mut older = Vec::new();
         for snapshot in snapshots.into_iter().rev() {
-            match seen.insert(master(&snapshot.name)) {
-                true => latest.push(snapshot),
-                false => older.push(snapshot),
+            if seen.insert(master(&snapshot.name)) {
+                latest.push(snapshot)
+            } else {
+                older.push(snapshot)
             }
         }
         // The masters share their datastore, so only a snapshot that is as recent replaces those.

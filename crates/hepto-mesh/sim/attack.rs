@@ -87,7 +87,7 @@ fn forged_records_are_never_accepted() {
             Code::W_MESH_RECORD,
         ] {
             assert_eq!(
-                codes.iter().filter(|it| **it == code).count(),
+                codes.iter().filter(|reported| **reported == code).count(),
                 1,
                 "{code} in {codes:?}"
             );

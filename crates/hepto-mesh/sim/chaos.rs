@@ -58,12 +58,12 @@ fn cluster_reconnects_after_random_faults() {
         world.advance(seconds(40));
         assert!(world.all_connected(&all), "all stay connected");
         for node in &all {
-            let it = &world.nodes[*node];
-            assert_eq!(it.hosts.len(), all.len(), "hosts of n{node}");
-            let distinct: BTreeSet<_> = it.hosts.values().flatten().collect();
+            let machine = &world.nodes[*node];
+            assert_eq!(machine.hosts.len(), all.len(), "hosts of n{node}");
+            let distinct: BTreeSet<_> = machine.hosts.values().flatten().collect();
             assert_eq!(distinct.len(), 2 * all.len(), "addresses are distinct");
-            assert_eq!(it.hosts, world.nodes[0].hosts, "all agree");
-            let report = it.report(world.now);
+            assert_eq!(machine.hosts, world.nodes[0].hosts, "all agree");
+            let report = machine.report(world.now);
             assert_eq!(
                 (report.counters.records_bad, report.counters.malformed),
                 (0, 0)

@@ -152,15 +152,15 @@ impl Churn {
     fn fail(&self, one: usize, other: usize, what: &str) -> ! {
         let world = &self.world;
         for (node, peer) in [(one, other), (other, one)] {
-            let it = &world.nodes[node];
+            let machine = &world.nodes[node];
             let peer = &world.nodes[peer].settings.node;
             let ago = world.now.saturating_duration_since(self.changed_at[node]);
-            eprintln!("n{node} at {:?}, changed {ago:?} ago", it.addresses);
-            if let Some(router) = it.router {
+            eprintln!("n{node} at {:?}, changed {ago:?} ago", machine.addresses);
+            if let Some(router) = machine.router {
                 eprintln!("  behind {}", world.routers[router]);
             }
-            if it.core.is_some() {
-                let mut members = it.report(world.now).members.into_iter();
+            if machine.core.is_some() {
+                let mut members = machine.report(world.now).members.into_iter();
                 let known = members.find(|member| member.name == *peer);
                 eprintln!("  knows {known:?}");
             }

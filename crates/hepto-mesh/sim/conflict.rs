@@ -18,7 +18,9 @@ pub fn masters(seed: u64, nodes: usize, masters: usize) -> World {
     let mut world = World::cluster(seed, nodes, nodes);
     for node in 0..nodes {
         let settings = &mut world.nodes[node].settings;
-        settings.masters = (0..masters).map(|it| name(&format!("n{it}"))).collect();
+        settings.masters = (0..masters)
+            .map(|index| name(&format!("n{index}")))
+            .collect();
         settings.relay = Some(false);
         world.boot(node);
     }
@@ -29,7 +31,7 @@ pub fn masters(seed: u64, nodes: usize, masters: usize) -> World {
 /// Partitions these nodes from all others.
 pub fn split(world: &mut World, cut: &[usize]) {
     for one in cut {
-        for other in (0..world.nodes.len()).filter(|it| !cut.contains(it)) {
+        for other in (0..world.nodes.len()).filter(|node| !cut.contains(node)) {
             let [one, other] = [*one, other].map(|node| World::address(node).ip());
             world.blackholed.extend([(one, other), (other, one)]);
         }
@@ -53,7 +55,7 @@ fn accept_at(world: &mut World, master: usize, node: &str) {
 }
 
 fn set_masters(world: &mut World, node: usize, masters: &[&str]) {
-    world.nodes[node].settings.masters = masters.iter().map(|it| name(it)).collect();
+    world.nodes[node].settings.masters = masters.iter().map(|master| name(master)).collect();
     restart(world, node);
 }
 
@@ -149,7 +151,7 @@ fn master_revoked_by_two_cannot_backdate_a_revocation_of_either() {
         world.advance(seconds(30));
         world.blackholed.clear();
         world.advance(seconds(120));
-        let overruled = ["n0", "n2"].map(|it| Conflict::Overruled { name: name(it) });
+        let overruled = ["n0", "n2"].map(|node| Conflict::Overruled { name: name(node) });
         assert_eq!(conflicts(&world, 3), overruled);
         accept_at(&mut world, 2, "n0");
         accept_at(&mut world, 2, "n2");
@@ -210,14 +212,15 @@ fn operator_key_settles_a_dispute_that_an_offline_master_has_confirmed() {
         world.advance(seconds(30));
         for is_accept in [true, false] {
             let facts = world.nodes[3].report(world.now).facts;
-            let contents = match is_accept {
-                true => revoke_accept_lock::accept(
+            let contents = if is_accept {
+                revoke_accept_lock::accept(
                     &facts,
                     facts.next_sequence(&operator.public()),
                     &name("n0"),
                 )
-                .unwrap(),
-                false => revoke_accept_lock::confirm(&facts),
+                .unwrap()
+            } else {
+                revoke_accept_lock::confirm(&facts)
             };
             for content in contents {
                 world.input(
@@ -295,7 +298,7 @@ fn master_that_lost_its_disk_has_its_name_back_and_the_old_identity_no_vote() {
         assert!(
             revocations
                 .iter()
-                .any(|it| it.identity == old && it.is_in_force)
+                .any(|revocation| revocation.identity == old && revocation.is_in_force)
         );
 
         // A restored node still relays the record of the old identity.
@@ -334,7 +337,7 @@ fn flood_of_statements_neither_blocks_nor_hides_a_revocation() {
         assert!(
             holders
                 .iter()
-                .any(|(it, holder)| *it == name("n3") && matches!(holder, Holder::Revoked(_)))
+                .any(|(node, holder)| *node == name("n3") && matches!(holder, Holder::Revoked(_)))
         );
     }
 }

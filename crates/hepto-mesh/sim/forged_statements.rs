@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::Code;
 use hepto_mesh::core::{Holder, Input, Notice};
 use hepto_mesh::identity::{Identity, digest};
@@ -173,7 +174,7 @@ impl Scenario {
         let mut random = [0; 52];
         self.world.rng.fill_bytes(&mut random);
         let tail = Tail {
-            until: Some(u64::from(u32::MAX) * 60),
+            until: Some(Timestamp(u64::from(u32::MAX) * 60)),
             keys: (self.world.random_below(2) == 0).then(|| random.to_vec()),
             record: (self.world.random_below(4) == 0).then_some(u64::MAX),
             ..Tail::default()
@@ -227,8 +228,8 @@ impl Scenario {
     fn check_invariants(&self) {
         let signed: BTreeSet<&[u8]> = self.signed.iter().map(Statement::raw).collect();
         for node in 0..self.honest() {
-            let it = &self.world.nodes[node];
-            let stored = it
+            let machine = &self.world.nodes[node];
+            let stored = machine
                 .core
                 .iter()
                 .flat_map(|core| core.saved(self.world.now).log)
@@ -236,7 +237,7 @@ impl Scenario {
             for stored in stored {
                 assert!(signed.contains(stored.raw()), "n{node} holds {stored:?}");
             }
-            let mut notices = it.notices.iter().map(Notice::code);
+            let mut notices = machine.notices.iter().map(Notice::code);
             assert!(
                 self.ever_revoked.contains(&node)
                     || !notices
@@ -257,7 +258,10 @@ impl Scenario {
         self.check_invariants();
         for node in members {
             let core = self.world.nodes[node].core();
-            let missing = self.signed.iter().find(|it| !core.has_statement(it.raw()));
+            let missing = self
+                .signed
+                .iter()
+                .find(|statement| !core.has_statement(statement.raw()));
             assert_eq!(missing, None, "n{node}");
             for other in &self.revoked {
                 let revoked_name = &self.world.nodes[*other].settings.node;
@@ -283,7 +287,7 @@ fn invitation(facts: &Facts, sequence: u64, secret: &Secret) -> Vec<Content> {
         overlay: KEY.parse().expect("valid key"),
         agent: None,
     };
-    let until = 2_000_000_000;
+    let until = Timestamp(2_000_000_000);
     let invited = revoke_accept_lock::invite(facts, sequence, &name("guest"), secret, &keys, until);
     invited.expect("the keys have room")
 }

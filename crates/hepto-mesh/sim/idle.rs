@@ -12,7 +12,9 @@ fn rates(world: &mut World, nodes: &[usize]) -> Vec<usize> {
     world.advance(seconds(600));
     let capture = world.capture.take().expect("capture is enabled");
     let rate = |node: &usize| {
-        let sent = capture.iter().filter(|it| it.0 == World::address(*node));
+        let sent = capture
+            .iter()
+            .filter(|datagram| datagram.0 == World::address(*node));
         sent.map(|(_, _, bytes)| bytes.len() + 28).sum::<usize>() / 600
     };
     nodes.iter().map(rate).collect()
@@ -57,7 +59,7 @@ fn offline_node_is_diagnosed_while_gossip_still_lists_it() {
             let mut members = world.nodes[0].report(world.now).members.into_iter();
             Some(
                 members
-                    .find(|it| it.name == name("n2"))?
+                    .find(|peer| peer.name == name("n2"))?
                     .unreachable?
                     .reason,
             )

@@ -95,7 +95,7 @@ fn key_replaced_by_hand_is_reported_when_it_returns_and_a_typo_is_not() {
     seeds(3, |seed| {
         let mut world = connected_cluster(seed, 3);
         let [first, second]: [OverlayKey; 2] =
-            [KEY, "ABCDEFGHIJKLMNOPQRSTUVWXYZ012345"].map(|it| it.parse().unwrap());
+            [KEY, "ABCDEFGHIJKLMNOPQRSTUVWXYZ012345"].map(|key| key.parse().unwrap());
         world.advance(seconds(10));
         for key in [&second, &first] {
             write_key(&mut world, 2, key);

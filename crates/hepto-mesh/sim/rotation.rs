@@ -189,8 +189,9 @@ fn node_without_the_new_key_stays_for_the_grace_period() {
         let mut rng = ChaCha20Rng::seed_from_u64(seed);
         decide(&mut world, |facts, sequence| {
             let mut contents = new_key(facts, sequence, &mut rng);
-            let of_n3 =
-                |it: &&mut Content| it.kind == StatementKind::Keys && it.name == Some(name("n3"));
+            let of_n3 = |content: &&mut Content| {
+                content.kind == StatementKind::Keys && content.name == Some(name("n3"))
+            };
             // Corrupt the share so that it cannot be opened.
             let share = contents.iter_mut().find(of_n3).expect("a share");
             share.tail[2] ^= 1;

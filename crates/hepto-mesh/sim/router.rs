@@ -248,8 +248,8 @@ impl Router {
         }
         let matches = |((inner, remote), port): &(&(SocketAddr, Option<SocketAddr>), &Port)| {
             let is_allowed = match self.filtering {
-                Filtering::AddressDependent => remote.is_none_or(|it| it.ip() == from.ip()),
-                Filtering::AddressAndPortDependent => remote.is_none_or(|it| it == from),
+                Filtering::AddressDependent => remote.is_none_or(|remote| remote.ip() == from.ip()),
+                Filtering::AddressAndPortDependent => remote.is_none_or(|remote| remote == from),
             };
             let is_allowed = is_allowed && *remote == self.key(*inner, from, now).1;
             port.outer == to.port() && is_allowed && self.is_fresh(port.used, now)

@@ -27,7 +27,7 @@ pub enum Packet {
     Initiation {
         from: Key,
         to: Key,
-        timestamp: u64,
+        timestamp: Duration,
         index: u64,
     },
     Response {
@@ -91,7 +91,7 @@ struct PeerTunnel {
     /// All sessions accepted for receiving, including older ones and those that the peer has not
     /// used yet.
     ring: Vec<(u64, Instant)>,
-    timestamp: u64,
+    timestamp: Duration,
     stale: bool,
     forced: Option<Instant>,
     /// Time of the last authenticated packet.
@@ -199,7 +199,7 @@ impl Tunnel {
         &mut self,
         key: &Key,
         endpoint: SocketAddr,
-        clock: u64,
+        clock: Duration,
         now: Instant,
     ) -> Option<Outgoing> {
         let index = self.index();
@@ -305,7 +305,11 @@ impl Tunnel {
                     peer.session = Some((session, established));
                     peer.initiator = false;
                 }
-                let response = is_probe.then(|| peer.data(own, key, false, now)).flatten();
+                let response = if is_probe {
+                    peer.data(own, key, false, now)
+                } else {
+                    None
+                };
                 (newer, response.map(|(_, packet)| packet))
             }
             Packet::Disconnect { from: key, to } if to == own => {

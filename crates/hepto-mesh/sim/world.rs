@@ -182,29 +182,29 @@ impl World {
         self.rng.fill_bytes(&mut boot);
         self.rng.fill_bytes(&mut seed);
         let now = self.now;
-        let it = &mut self.nodes[node];
-        assert!(it.core.is_none(), "node is already running");
-        let saved = if it.disk.is_empty() {
+        let machine = &mut self.nodes[node];
+        assert!(machine.core.is_none(), "node is already running");
+        let saved = if machine.disk.is_empty() {
             Saved::default()
         } else {
-            Saved::decode(&it.disk, &cluster()).expect("valid peer store")
+            Saved::decode(&machine.disk, &cluster()).expect("valid peer store")
         };
-        it.core = Some(Core::new(
-            it.settings.clone(),
-            it.identity.clone(),
+        machine.core = Some(Core::new(
+            machine.settings.clone(),
+            machine.identity.clone(),
             saved,
             boot,
             seed,
             now,
         ));
-        it.rotated_key = it.core.as_ref().and_then(Core::rotated_key).cloned();
-        it.tunnel = Tunnel::new(it.identity.wireguard_public());
-        it.run += 1;
-        it.timeout = None;
-        it.port = it.settings.port;
-        it.port_since = now;
-        it.ready.clear();
-        let run = it.run;
+        machine.rotated_key = machine.core.as_ref().and_then(Core::rotated_key).cloned();
+        machine.tunnel = Tunnel::new(machine.identity.wireguard_public());
+        machine.run += 1;
+        machine.timeout = None;
+        machine.port = machine.settings.port;
+        machine.port_since = now;
+        machine.ready.clear();
+        let run = machine.run;
         self.relay_requests.retain(|(relay, ..)| *relay != node);
         self.at(millis(1), Event::Addresses { node, run });
         self.at(millis(1000), Event::Second { node, run });
@@ -251,13 +251,13 @@ impl World {
     }
 
     fn schedule(&mut self, node: usize) {
-        let it = &mut self.nodes[node];
-        let Some(at) = it.core.as_ref().and_then(Core::next_timeout) else {
+        let machine = &mut self.nodes[node];
+        let Some(at) = machine.core.as_ref().and_then(Core::next_timeout) else {
             return;
         };
-        if it.timeout != Some(at) {
-            it.timeout = Some(at);
-            let run = it.run;
+        if machine.timeout != Some(at) {
+            machine.timeout = Some(at);
+            let run = machine.run;
             self.at(
                 at.saturating_duration_since(self.now),
                 Event::Timeout { node, run, at },

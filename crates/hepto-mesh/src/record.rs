@@ -23,7 +23,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ed25519_dalek::{Signature, VerifyingKey};
-use hepto_base::ByteReader;
+use hepto_base::{ByteReader, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 
 use crate::address::Addressing;
@@ -183,7 +183,7 @@ impl Content {
     /// The generation, which each restore from a snapshot raises; at first 0. If two machines share
     /// an identity, the one with the higher generation is the node.
     pub fn restored(&self) -> u64 {
-        self.timestamp(TAIL_RESTORED)
+        self.tail_integer(TAIL_RESTORED)
     }
 
     /// Sort key for the records of one node: oldest first.
@@ -191,10 +191,10 @@ impl Content {
         (self.restored(), self.sequence)
     }
 
-    /// Unix time of the last cluster reset of this master's etcd, or 0. If two etcd clusters exist,
+    /// The last cluster reset of this master's etcd, or the epoch. If two etcd clusters exist,
     /// the one reset later is authoritative.
-    pub fn reset_at(&self) -> u64 {
-        self.timestamp(TAIL_RESET_AT)
+    pub fn reset_at(&self) -> Timestamp {
+        Timestamp(self.tail_integer(TAIL_RESET_AT))
     }
 
     /// A master's digest of its k3s server settings; empty if the node publishes none.
@@ -210,8 +210,8 @@ impl Content {
         }
     }
 
-    /// Reads a Unix timestamp from the tail; 0 if it is absent.
-    fn timestamp(&self, kind: u8) -> u64 {
+    /// Reads an integer from the tail; 0 if it is absent.
+    fn tail_integer(&self, kind: u8) -> u64 {
         let value = tail_value(&self.tail, kind).and_then(|value| value.try_into().ok());
         value.map_or(0, u64::from_be_bytes)
     }
@@ -229,12 +229,12 @@ pub(crate) fn tail_value(tail: &[u8], wanted: u8) -> Option<&[u8]> {
 }
 
 /// Encodes a tail with the generation and the last cluster reset. Zero values are omitted.
-pub(crate) fn tail(restored: u64, reset_at: u64) -> Vec<u8> {
+pub(crate) fn tail(restored: u64, reset_at: Timestamp) -> Vec<u8> {
     let mut tail = Vec::new();
-    for (kind, timestamp) in [(TAIL_RESTORED, restored), (TAIL_RESET_AT, reset_at)] {
-        if timestamp > 0 {
+    for (kind, value) in [(TAIL_RESTORED, restored), (TAIL_RESET_AT, reset_at.0)] {
+        if value > 0 {
             tail.push(kind);
-            put_prefixed(&mut tail, &timestamp.to_be_bytes());
+            put_prefixed(&mut tail, &value.to_be_bytes());
         }
     }
     tail
@@ -261,7 +261,9 @@ pub struct Record {
 impl Content {
     /// Whether the record lists `address` as an endpoint.
     pub fn has_endpoint(&self, address: SocketAddr) -> bool {
-        self.endpoints.iter().any(|it| it.address == address)
+        self.endpoints
+            .iter()
+            .any(|endpoint| endpoint.address == address)
     }
 }
 

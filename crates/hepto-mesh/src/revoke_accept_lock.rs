@@ -3,6 +3,7 @@
 //! Pure: a node reports its [`Facts`], and a command signs, wherever the operator's key is. In each
 //! list, the last statement is the decision itself; those before it prepare it.
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::invitation::Secret;
@@ -80,8 +81,8 @@ pub struct Invitation {
     pub name: NodeName,
     /// The sequence of its statement.
     pub sequence: u64,
-    /// Expiry as Unix time in seconds.
-    pub until: u64,
+    /// When it expires.
+    pub until: Timestamp,
 }
 
 /// The public identifiers of an overlay key.
@@ -157,26 +158,39 @@ impl Facts {
     pub fn identity_of(&self, name: &NodeName) -> Option<[u8; 32]> {
         let log = self.log();
         let known = self.node(name).map(|node| node.identity);
-        let accepted = log.accepted.iter().find(|(it, _)| it == name);
-        let revoked = (log.revocations.iter()).find(|it| it.is_in_force && it.name == *name);
-        (known.or(accepted.map(|(_, identity)| *identity))).or(revoked.map(|it| it.identity))
+        let accepted = log.accepted.iter().find(|(node, _)| node == name);
+        let revoked = log
+            .revocations
+            .iter()
+            .find(|revocation| revocation.is_in_force && revocation.name == *name);
+        known
+            .or(accepted.map(|(_, identity)| *identity))
+            .or(revoked.map(|revocation| revocation.identity))
     }
 
     /// The identity that `node accept` would give this name: the applicant's, or, to settle a
     /// conflict, that of a member or a disputed master with a revocation to lift.
     pub fn candidate(&self, name: &NodeName) -> Option<[u8; 32]> {
         let revocations = || self.log().revocations.iter();
-        let is_resolvable = |it: &&Revocation| {
+        let is_resolvable = |revocation: &&Revocation| {
             let is_member = self
                 .node(name)
-                .is_some_and(|node| node.identity == it.identity);
-            it.name == *name && !it.is_lifted && (is_member || it.is_disputed)
+                .is_some_and(|node| node.identity == revocation.identity);
+            revocation.name == *name
+                && !revocation.is_lifted
+                && (is_member || revocation.is_disputed)
         };
-        let in_conflict = revocations().find(is_resolvable).map(|it| it.identity);
-        let applicant = self.applicants.iter().find(|(it, _)| it == name);
+        let in_conflict = revocations()
+            .find(is_resolvable)
+            .map(|revocation| revocation.identity);
+        let applicant = self.applicants.iter().find(|(node, _)| node == name);
         match applicant.map(|(_, identity)| *identity) {
             // A revoked predecessor keeps applying, and a conflict's command is not meant for it.
-            Some(identity) if revocations().any(|it| it.is_in_force && it.identity == identity) => {
+            Some(identity)
+                if revocations().any(|revocation| {
+                    revocation.is_in_force && revocation.identity == identity
+                }) =>
+            {
                 in_conflict.or(Some(identity))
             }
             applicant => applicant.or(in_conflict),
@@ -188,8 +202,9 @@ impl Facts {
         let mut revocations = self.log().revocations.iter();
         self.nodes
             .iter()
-            .any(|it| it.signs && it.identity == *identity)
-            || revocations.any(|it| it.is_of_master && it.identity == *identity)
+            .any(|master| master.signs && master.identity == *identity)
+            || revocations
+                .any(|revocation| revocation.is_of_master && revocation.identity == *identity)
     }
 
     fn node(&self, name: &NodeName) -> Option<&Node> {
@@ -329,7 +344,7 @@ fn revoke_replaced_master(
 ) -> Vec<Content> {
     let master = facts
         .node(name)
-        .filter(|it| it.signs && it.identity != *successor);
+        .filter(|master| master.signs && master.identity != *successor);
     let Some(master) = master else {
         return Vec::new();
     };
@@ -361,8 +376,11 @@ pub fn accept(
     let identity = facts.candidate(name);
     let identity = identity.ok_or_else(|| DecisionError::NoApplicant(name.clone()))?;
     let revocations = facts.log().revocations.iter();
-    let revocations = revocations.filter(|it| it.identity == identity && !it.is_lifted);
-    let mut tails: Vec<Tail> = revocations.map(|it| facts.tail_lifting(it.id)).collect();
+    let revocations =
+        revocations.filter(|revocation| revocation.identity == identity && !revocation.is_lifted);
+    let mut tails: Vec<Tail> = revocations
+        .map(|revocation| facts.tail_lifting(revocation.id))
+        .collect();
     if tails.is_empty() {
         tails.push(facts.tail());
     }
@@ -382,7 +400,7 @@ pub fn forget(
     sequence: u64,
     name: &NodeName,
 ) -> Result<Vec<Content>, DecisionError> {
-    let is_accepted = facts.log().accepted.iter().any(|(it, _)| it == name);
+    let is_accepted = facts.log().accepted.iter().any(|(node, _)| node == name);
     let record = match facts.node(name) {
         // Covers every record that it publishes before its next start.
         Some(node) => node.record | u64::from(u32::MAX),
@@ -414,7 +432,7 @@ pub fn invite(
     name: &NodeName,
     secret: &Secret,
     keys: &Keys,
-    until: u64,
+    until: Timestamp,
 ) -> Result<Vec<Content>, DecisionError> {
     let cluster = &facts.cluster;
     let tail = Tail {
@@ -423,10 +441,14 @@ pub fn invite(
         ..Tail::default()
     };
     let subject = secret.guest(cluster).public();
-    let earlier = facts.log().invitations.iter().filter(|it| it.name == *name);
+    let earlier = facts
+        .log()
+        .invitations
+        .iter()
+        .filter(|invitation| invitation.name == *name);
     let between = earlier
-        .map(|it| it.sequence.saturating_add(1))
-        .filter(|it| *it < sequence);
+        .map(|invitation| invitation.sequence.saturating_add(1))
+        .filter(|next| *next < sequence);
     let withdrawn = between.flat_map(|sequence| withdraw(sequence, name));
     let invitation = node_statement(StatementKind::Invite, sequence, name, subject, &tail);
     Ok(withdrawn.chain([invitation]).collect())

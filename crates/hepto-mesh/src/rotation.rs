@@ -49,7 +49,11 @@ pub fn statements(
     let sealer = Identity::generate(rng);
     let mut replaced: Vec<[u8; 4]> = facts.overlay_keys.iter().map(|info| info.digest).collect();
     // The latest rotation's key is retired even if this node never had it.
-    if let Some(rotated) = facts.log().rotated_key.filter(|it| !replaced.contains(it)) {
+    if let Some(rotated) = facts
+        .log()
+        .rotated_key
+        .filter(|digest| !replaced.contains(digest))
+    {
         replaced.insert(replaced.len().min(1), rotated);
     }
     replaced.truncate(REPLACED_MAX);

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blake2::{Blake2s256, Digest};
-use hepto_base::ByteReader;
+use hepto_base::{ByteReader, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
@@ -168,14 +168,16 @@ impl Content {
         Tail {
             until: value(TAIL_UNTIL)
                 .and_then(|value| value.try_into().ok())
-                .map(|minutes| u64::from(u32::from_be_bytes(minutes)) * 60),
+                .map(|minutes| Timestamp(u64::from(u32::from_be_bytes(minutes)) * 60)),
             keys: value(TAIL_KEYS).map(<[u8]>::to_vec),
             record: value(TAIL_RECORD)
                 .and_then(|value| value.try_into().ok())
                 .map(u64::from_be_bytes),
             grace: value(TAIL_GRACE)
                 .and_then(|value| value.try_into().ok())
-                .map(|minutes| Duration::from_secs(u64::from(u32::from_be_bytes(minutes)) * 60)),
+                .map(|minutes| {
+                    Duration::from_secs(Timestamp(u64::from(u32::from_be_bytes(minutes)) * 60))
+                }),
             sealer: value(TAIL_SEALER).and_then(|value| value.try_into().ok()),
             replaced: value(TAIL_REPLACED)
                 .map(|value| value.as_chunks().0.to_vec())
@@ -193,8 +195,8 @@ impl Content {
 /// The optional fields of a statement.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tail {
-    /// Expiry as Unix time in seconds, encoded in whole minutes.
-    pub until: Option<u64>,
+    /// The expiry, encoded in whole minutes.
+    pub until: Option<Timestamp>,
     /// Sealed keys.
     pub keys: Option<Vec<u8>>,
     /// The highest record sequence that a forget covers.
@@ -221,7 +223,7 @@ pub struct Tail {
 impl Tail {
     /// Encodes the fields as type, length, value.
     pub fn encode(&self) -> Vec<u8> {
-        let minutes = |seconds: u64| u32::try_from(seconds / 60).unwrap_or(u32::MAX);
+        let minutes = |time: Timestamp| u32::try_from(time.0 / 60).unwrap_or(u32::MAX);
         let values = [
             (
                 TAIL_UNTIL,
@@ -369,7 +371,7 @@ mod tests {
         let cluster: ClusterName = "acides".parse().expect("valid name");
         let operator = Identity::generate(&mut ChaCha20Rng::seed_from_u64(3));
         let tail = Tail {
-            until: Some(1_800_000_000),
+            until: Some(Timestamp(1_800_000_000)),
             keys: Some(vec![3; 52]),
             ..Tail::default()
         };

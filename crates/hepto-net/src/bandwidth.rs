@@ -262,7 +262,13 @@ mod tests {
     #[test]
     fn automatic_limit_does_not_apply_to_local_traffic() {
         let classes = automatic(Some(80_000_000), 8_000_000).classes();
-        let ceiling = |minor| classes.iter().find(|it| it.minor == minor).unwrap().ceiling;
+        let ceiling = |minor| {
+            classes
+                .iter()
+                .find(|class| class.minor == minor)
+                .unwrap()
+                .ceiling
+        };
         assert_eq!((ceiling(LOCAL), ceiling(DEFAULT)), (10_000_000, 1_000_000));
     }
 

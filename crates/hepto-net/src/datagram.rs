@@ -71,9 +71,10 @@ impl RawUdpSocket {
             Some(ipproto::UDP),
         )?;
         // Never fragment locally, and ignore the cached path MTU.
-        match v6 {
-            true => sockopt::set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?,
-            false => sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?,
+        if v6 {
+            sockopt::set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?
+        } else {
+            sockopt::set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?
         }
         attach_filter(&socket, v6, port, magic)?;
         Ok(RawUdpSocket {
@@ -153,9 +154,10 @@ impl RawUdpSocket {
 }
 
 fn any(v6: bool) -> IpAddr {
-    match v6 {
-        true => std::net::Ipv6Addr::UNSPECIFIED.into(),
-        false => std::net::Ipv4Addr::UNSPECIFIED.into(),
+    if v6 {
+        std::net::Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        std::net::Ipv4Addr::UNSPECIFIED.into()
     }
 }
 
@@ -182,9 +184,10 @@ fn attach_filter(socket: &OwnedFd, v6: bool, port: u16, magic: [u8; 2]) -> io::R
         k,
     };
     // For IPv4 the filter also sees the IP header, whose first byte holds its length in words.
-    let load = match v6 {
-        true => libc::BPF_LD | libc::BPF_H | libc::BPF_ABS,
-        false => libc::BPF_LD | libc::BPF_H | libc::BPF_IND,
+    let load = if v6 {
+        libc::BPF_LD | libc::BPF_H | libc::BPF_ABS
+    } else {
+        libc::BPF_LD | libc::BPF_H | libc::BPF_IND
     };
     // If equal, skip the next instruction, which drops the packet.
     let equals = |k: u16| libc::sock_filter {

@@ -241,9 +241,10 @@ impl IcmpMessage {
 
 impl QuotedProbe {
     fn parse(quoted: &[u8], v6: bool) -> Option<QuotedProbe> {
-        let (protocol, header_length) = match v6 {
-            true => (*quoted.get(6)?, 40),
-            false => (*quoted.get(9)?, header_length(quoted)?),
+        let (protocol, header_length) = if v6 {
+            (*quoted.get(6)?, 40)
+        } else {
+            (*quoted.get(9)?, header_length(quoted)?)
         };
         let inner = quoted.get(header_length..)?.first_chunk::<8>()?;
         match (protocol, inner[0]) {

@@ -203,10 +203,13 @@ impl Error {
                 mtu,
                 parent: interface,
                 parent_mtu: limit,
-            } => match *limit >= IPV6_MINIMUM_MTU {
-                true => diagnostic!(E_NET_MTU_PARENT::lower_or_raise, mtu, interface, limit),
-                false => diagnostic!(E_NET_MTU_PARENT::below_ipv6_minimum, mtu, interface, limit),
-            },
+            } => {
+                if *limit >= IPV6_MINIMUM_MTU {
+                    diagnostic!(E_NET_MTU_PARENT::lower_or_raise, mtu, interface, limit)
+                } else {
+                    diagnostic!(E_NET_MTU_PARENT::below_ipv6_minimum, mtu, interface, limit)
+                }
+            }
             Error::NoDriver { kind } => match kind {
                 UplinkKind::Ipvlan => diagnostic!(E_NET_IPVLAN::no_driver),
                 UplinkKind::Macvlan => diagnostic!(E_NET_MACVLAN::no_driver),

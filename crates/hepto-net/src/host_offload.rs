@@ -111,9 +111,12 @@ impl HostOffload {
             restore_unused(None);
         }
         let path = find(parent, index).unwrap_or_else(|| new_lock_path(parent, index));
-        let explain = |error: io::Error| match Path::new(LOCK_DIR).is_file() {
-            true => io::Error::other(format!("{LOCK_DIR} is not a directory: remove that file")),
-            false => error,
+        let explain = |error: io::Error| {
+            if Path::new(LOCK_DIR).is_file() {
+                io::Error::other(format!("{LOCK_DIR} is not a directory: remove that file"))
+            } else {
+                error
+            }
         };
         let lock = open_locked(&path, FlockArg::LockShared, true).map_err(explain)?;
         if lock.metadata()?.len() == 0 {
@@ -234,11 +237,11 @@ fn find(name: &str, index: u32) -> Option<PathBuf> {
 /// that had this name before.
 fn new_lock_path(name: &str, index: u32) -> PathBuf {
     let path = Path::new(LOCK_DIR).join(name);
-    match path.exists() {
-        // Interface names cannot contain a colon.
-        true => Path::new(LOCK_DIR).join(format!("{name}:{index}")),
-        false => path,
+    if !path.exists() {
+        return path;
     }
+    // Interface names cannot contain a colon.
+    Path::new(LOCK_DIR).join(format!("{name}:{index}"))
 }
 
 /// Opens and locks the file, and verifies that it has not been unlinked.

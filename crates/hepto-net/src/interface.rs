@@ -83,8 +83,13 @@ pub fn shared_addresses(name: &str) -> Result<Vec<Address>, Error> {
     query_netlink(async |host| {
         let links = host.links().await?;
         let mut addresses = host.addresses().await?;
-        let index = links.iter().find(|it| it.has_name(name)).map(|it| it.index);
-        addresses.retain(|it| Some(it.link) == index && it.is_global() && !it.tentative);
+        let index = links
+            .iter()
+            .find(|link| link.has_name(name))
+            .map(|link| link.index);
+        addresses.retain(|address| {
+            Some(address.link) == index && address.is_global() && !address.tentative
+        });
         Ok(addresses)
     })
 }

@@ -80,7 +80,9 @@ fn default_route(
     let routes = routes
         .iter()
         .filter(|route| route.link == link.index && route.destination.addr().is_ipv4() == ipv4);
-    let defaults = routes.clone().filter(|it| it.destination.prefix_len() == 0);
+    let defaults = routes
+        .clone()
+        .filter(|route| route.destination.prefix_len() == 0);
     let (router, route) = defaults
         .filter_map(|route| Some((route.gateway?, route)))
         .min_by_key(|(_, route)| route.metric)?;
@@ -97,14 +99,16 @@ fn default_route(
     let net = address.net;
     let is_leased = address.lifetime.is_some();
     let is_dynamic = !ipv4 && (is_leased || route.origin == Origin::Advertised);
-    let length = match is_dynamic && is_single(net) {
-        false => net.prefix_len(),
-        true => (routes.filter(|it| it.gateway.is_none()))
+    let length = if is_dynamic && is_single(net) {
+        routes
+            .filter(|route| route.gateway.is_none())
             .map(|route| route.destination)
             .filter(|prefix| prefix.contains(&net) && !is_single(*prefix))
             .map(|prefix| prefix.prefix_len())
             .max()
-            .unwrap_or(64),
+            .unwrap_or(64)
+    } else {
+        net.prefix_len()
     };
     Some(DefaultRoute {
         router,
@@ -182,7 +186,10 @@ mod tests {
             default(4, "10.8.0.1", 50, Origin::Static),
         ];
         let found = find_connections(&links, &addresses, &routes);
-        let names: Vec<&str> = found.iter().map(|it| it.interface.name.as_str()).collect();
+        let names: Vec<&str> = found
+            .iter()
+            .map(|connection| connection.interface.name.as_str())
+            .collect();
         assert_eq!(names, ["eth0", "wlan0"]);
         let route = found[0].ipv4.expect("a default route");
         assert_eq!(
@@ -207,7 +214,10 @@ mod tests {
             default(5, "10.1.0.1", 200, Origin::Static),
         ];
         let found = find_connections(&links, &addresses, &routes);
-        let names: Vec<&str> = found.iter().map(|it| it.interface.name.as_str()).collect();
+        let names: Vec<&str> = found
+            .iter()
+            .map(|connection| connection.interface.name.as_str())
+            .collect();
         assert_eq!(names, ["br0", "eth1.10"]);
     }
 

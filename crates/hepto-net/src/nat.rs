@@ -117,7 +117,7 @@ impl Host {
 impl Applied {
     /// The ports that are forwarded.
     pub fn ports(&self) -> Vec<OpenPort> {
-        let mut ports: Vec<OpenPort> = self.forwards.iter().map(|it| it.port).collect();
+        let mut ports: Vec<OpenPort> = self.forwards.iter().map(|forward| forward.port).collect();
         ports.dedup();
         ports
     }
@@ -168,12 +168,15 @@ impl Applied {
     fn pending(&self) -> Vec<Change> {
         let forwarding = forwarding::is_current(&self.spec.link, &self.spec.switches());
         let exceptions = exceptions::missing(&self.spec.link).into_iter();
-        (!self.has_rules())
-            .then_some(Change::Rules)
-            .into_iter()
-            .chain((!forwarding).then_some(Change::Forwarding))
-            .chain(exceptions.map(Change::Exception))
-            .collect()
+        let mut changes = Vec::new();
+        if !self.has_rules() {
+            changes.push(Change::Rules);
+        }
+        if !forwarding {
+            changes.push(Change::Forwarding);
+        }
+        changes.extend(exceptions.map(Change::Exception));
+        changes
     }
 
     /// Checks the state that sends no notifications: sysctls and legacy iptables.

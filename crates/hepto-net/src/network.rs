@@ -182,9 +182,10 @@ impl Network {
         let host_end = host_end(&settings.marker);
         let nat_link = link_name(&settings.marker);
         let is_nat = settings.uplink.kind == UplinkKind::Nat;
-        let watched_host_end = match is_nat {
-            true => Some(nat_link.as_str()),
-            false => settings.host_link.then_some(host_end.as_str()),
+        let watched_host_end = if is_nat {
+            Some(nat_link.as_str())
+        } else {
+            settings.host_link.then_some(host_end.as_str())
         };
         // Subscribe before the first observation, so that no change is missed.
         let sockets = netns.run(|| Ok((netlink::Socket::open()?, watch::Sockets::open()?)));

@@ -39,10 +39,11 @@ pub(crate) fn find<'a>(
         None => uplink.and_then(|uplink| at(uplink.lower?)),
     };
     let same = recorded.is_some_and(|(name, _)| name == wanted);
-    if let Some(link) = current.filter(|_| same) {
-        let status = match link.has_name(wanted) {
-            true => ParentStatus::Named,
-            false => ParentStatus::Renamed,
+    if same && let Some(link) = current {
+        let status = if link.has_name(wanted) {
+            ParentStatus::Named
+        } else {
+            ParentStatus::Renamed
         };
         return Some((link, status));
     }

@@ -75,53 +75,46 @@ pub fn validate_parent(desired: &DesiredUplink, observed: &Observed) -> Result<(
 pub fn plan(desired: &Desired, observed: &Observed) -> Vec<Step> {
     let mut steps = Vec::new();
     namespace(
-        &mut Steps {
-            steps: &mut steps,
-            subject: Subject::Namespace,
-        },
+        &mut Steps::new(&mut steps, Subject::Namespace),
         desired,
         observed,
     );
     if let Some(link) = &observed.overlay {
-        let mut steps = Steps {
-            steps: &mut steps,
-            subject: Subject::Overlay,
-        };
+        let mut steps = Steps::new(&mut steps, Subject::Overlay);
         sysctls(&mut steps, &desired.overlay.sysctls, observed);
         overlay(&mut steps, &desired.overlay, link);
     }
-    if let Some(wanted) = &desired.uplink {
-        match desired.nat.as_ref().zip(observed.nat.as_ref()) {
-            Some((nat, host)) => nat::plan(&mut steps, wanted, nat, host, observed),
-            None => uplink(
-                &mut Steps {
-                    steps: &mut steps,
-                    subject: Subject::Uplink,
-                },
-                wanted,
-                observed,
-            ),
-        }
-        host_link::host_link(&mut steps, wanted, desired, observed);
-        tune(
-            &mut Steps {
-                steps: &mut steps,
-                subject: Subject::Parent,
-            },
-            wanted,
+    let Some(desired_uplink) = &desired.uplink else {
+        return steps;
+    };
+    if let (Some(desired_nat), Some(observed_nat)) = (&desired.nat, &observed.nat) {
+        nat::plan(
+            &mut steps,
+            desired_uplink,
+            desired_nat,
+            observed_nat,
             observed,
         );
+    } else {
+        let mut steps = Steps::new(&mut steps, Subject::Uplink);
+        uplink(&mut steps, desired_uplink, observed);
     }
-    if desired.uplink.is_some() {
-        limits(
-            &mut Steps {
-                steps: &mut steps,
-                subject: Subject::Limits,
-            },
-            desired,
-            observed,
-        );
-    }
+    host_link::host_link(
+        &mut steps,
+        desired_uplink,
+        desired.host_link.as_ref(),
+        observed,
+    );
+    tune(
+        &mut Steps::new(&mut steps, Subject::Parent),
+        desired_uplink,
+        observed,
+    );
+    limits(
+        &mut Steps::new(&mut steps, Subject::Limits),
+        desired,
+        observed,
+    );
     steps
 }
 
@@ -131,7 +124,11 @@ struct Steps<'a> {
     subject: Subject,
 }
 
-impl Steps<'_> {
+impl<'a> Steps<'a> {
+    fn new(steps: &'a mut Vec<Step>, subject: Subject) -> Self {
+        Steps { steps, subject }
+    }
+
     fn push(&mut self, action: Action) {
         self.steps.push(Step {
             subject: self.subject,
@@ -146,7 +143,7 @@ fn namespace(steps: &mut Steps, desired: &Desired, observed: &Observed) {
         steps.push(Action::SetUp);
     }
     match (&desired.firewall, &observed.firewall) {
-        (Some(wanted), Some(loaded)) if wanted == loaded => {}
+        (Some(ruleset), Some(loaded)) if ruleset == loaded => {}
         (Some(_), _) => steps.push(Action::LoadFirewall),
         (None, Some(_)) => steps.push(Action::UnloadFirewall),
         (None, None) => {}
@@ -171,15 +168,17 @@ fn sysctls(steps: &mut Steps, desired: &[(String, String)], observed: &Observed)
 
 /// Plans the bandwidth limits, which are lost when the uplink is recreated.
 fn limits(steps: &mut Steps, desired: &Desired, observed: &Observed) {
-    let made = |step: &Step| matches!(step.action, Action::CreateLink { .. });
-    let fresh = steps.steps.iter().any(made);
-    if observed.uplink.is_none() && !fresh {
+    let creates_link = |step: &Step| matches!(step.action, Action::CreateLink { .. });
+    let is_new_uplink = steps.steps.iter().any(creates_link);
+    if observed.uplink.is_none() && !is_new_uplink {
         return;
     }
     for direction in Direction::BOTH {
-        let found = observed.limits.rates.of(direction).filter(|_| !fresh);
+        let found = observed.limits.rates.of(direction);
         match desired.rates.of(direction) {
-            Some(rate) if found != Some(rate) => steps.push(Action::Shape { direction, rate }),
+            Some(rate) if is_new_uplink || found != Some(rate) => {
+                steps.push(Action::Shape { direction, rate })
+            }
             None if observed.limits.any(direction) => steps.push(Action::Unshape { direction }),
             _ => {}
         }

@@ -199,7 +199,9 @@ impl DesiredUplink {
     pub(crate) fn remove_address(&mut self, address: IpAddr) {
         self.addresses.retain(|net| net.addr() != address);
         let is_reachable = |gateway: &Gateway| {
-            let mut own = (self.addresses.iter())
+            let mut own = self
+                .addresses
+                .iter()
                 .filter(|net| net.addr().is_ipv4() == gateway.via.is_ipv4())
                 .filter(|net| !is_link_local(net.addr()));
             let anywhere = gateway.onlink || is_link_local(gateway.via);
@@ -281,7 +283,7 @@ impl ObservedNat {
             let mut own = uplink
                 .addresses
                 .iter()
-                .filter(|it| it.is_global() && !it.tentative);
+                .filter(|address| address.is_global() && !address.tentative);
             own.any(|own| own.net.addr().is_ipv4() == shared.net.addr().is_ipv4())
         };
         ObservedLink {

@@ -125,7 +125,9 @@ pub(crate) fn for_nat_uplink() -> Vec<(String, String)> {
 /// default.
 pub(crate) fn for_nat_end(name: &str, ipv6: bool) -> Vec<(String, String)> {
     let mut settings = for_host_end(name, ipv6);
-    settings.extend(ipv6.then(|| (format!("net/ipv6/conf/{name}/disable_ipv6"), "0".into())));
+    if ipv6 {
+        settings.push((format!("net/ipv6/conf/{name}/disable_ipv6"), "0".into()));
+    }
     settings
 }
 

@@ -339,7 +339,11 @@ impl Watch {
         self.host_link = index(&seen.host_link.node);
         self.is_nat = seen.nat.is_some();
         let uplink = seen.uplink.as_ref();
-        let translated = (seen.nat.as_ref().zip(uplink)).map(|(nat, uplink)| nat.translate(uplink));
+        let translated = seen
+            .nat
+            .as_ref()
+            .zip(uplink)
+            .map(|(nat, uplink)| nat.translate(uplink));
         self.addresses_seen(translated.as_ref().or(uplink), now, &mut events);
         let mut routes: Vec<PodRoute> = seen.overlay.as_ref().map(pod_routes).unwrap_or_default();
         routes.sort_unstable();

@@ -29,7 +29,11 @@ impl Members {
 
     /// Returns the names of the other nodes, sorted.
     pub fn peers(&self) -> Vec<NodeName> {
-        let mut names = Vec::from_iter(lock(&self.0).iter().skip(1).map(|peer| peer.0.clone()));
+        let mut names: Vec<_> = lock(&self.0)
+            .iter()
+            .skip(1)
+            .map(|peer| peer.0.clone())
+            .collect();
         names.sort();
         names
     }

@@ -187,7 +187,10 @@ impl Service {
         lock(&self.datagrams).clear();
         let mut state = lock(&self.state);
         state.is_stopping = true;
-        (state.connections.iter()).for_each(|(_, cancel)| cancel.cancel());
+        state
+            .connections
+            .iter()
+            .for_each(|(_, cancel)| cancel.cancel());
         self.wakeup.wake();
     }
 

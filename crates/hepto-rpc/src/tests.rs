@@ -157,7 +157,9 @@ fn datagrams_need_the_address_and_port_of_a_member() {
     ] {
         let Route { source, target } = network.route(node);
         let socket = UdpSocket::bind((source, port)).unwrap();
-        (socket.send_to(json.as_bytes(), (target, DATAGRAM_PORT))).unwrap();
+        socket
+            .send_to(json.as_bytes(), (target, DATAGRAM_PORT))
+            .unwrap();
     }
     assert_eq!(next(), "agent 6");
 }

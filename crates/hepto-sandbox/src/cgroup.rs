@@ -341,7 +341,8 @@ pub fn kill(directory: &Path) -> usize {
 /// cgroup is thawed.
 pub fn kill_frozen(directory: &Path) {
     walk(directory, &mut |dir| {
-        let is_set = |file: &str| fs::read(dir.join(file)).is_ok_and(|it| it.starts_with(b"1"));
+        let is_set =
+            |file: &str| fs::read(dir.join(file)).is_ok_and(|content| content.starts_with(b"1"));
         if is_set("freezer.self_freezing") || is_set("cgroup.freeze") {
             kill(dir);
         }
@@ -462,7 +463,7 @@ mod tests {
         let created = create(std::slice::from_ref(hierarchy));
         let empty = ["cpuset.cpus", "cpuset.mems"].into_iter().find(|file| {
             let content = fs::read_to_string(hierarchy.directory.join(file));
-            hierarchy.version1.is_some() && content.is_ok_and(|it| it.trim().is_empty())
+            hierarchy.version1.is_some() && content.is_ok_and(|content| content.trim().is_empty())
         });
         remove(&hierarchy.directory).map_err(|error| error.to_string())?;
         created.map_err(|error| error.to_string())?;
@@ -474,7 +475,8 @@ mod tests {
         // One hierarchy is enough, and a v1 cpuset takes the most steps.
         let hierarchy = |node| {
             let all = private_hierarchies(node).into_iter();
-            all.max_by_key(|it| it.name == "cpuset").unwrap()
+            all.max_by_key(|hierarchy| hierarchy.name == "cpuset")
+                .unwrap()
         };
         let nodes = ["a.one", "a.two"].map(hierarchy);
         // A round has too few removals for either thread to run out of attempts.
@@ -483,7 +485,9 @@ mod tests {
                 let threads = nodes.each_ref().map(|node| {
                     scope.spawn(move || (0..40).try_for_each(|_| create_and_remove(node)))
                 });
-                threads.into_iter().try_for_each(|it| it.join().unwrap())
+                threads
+                    .into_iter()
+                    .try_for_each(|thread| thread.join().unwrap())
             })
         };
         let result = (0..50).try_for_each(run_round);

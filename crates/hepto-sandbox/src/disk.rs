@@ -30,6 +30,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use hepto_base::Timestamp;
 use rustix::fs::{FlockOperation, flock, statvfs};
 
 pub use crate::volume_error::VolumeError;
@@ -40,6 +41,7 @@ pub use copy::Progress;
 use copy::{Copier, size};
 pub(super) use image::open_locked;
 pub use mirror::{Mirror, copy_missing, disk_usage};
+pub use private_mount::in_private_namespace;
 pub use quota::{DiskStatus, DiskUsage, enforce_limit, path_via_init};
 pub use transfer::is_same_directory;
 pub use volume_image::check_reflink_support;
@@ -370,7 +372,7 @@ impl Disk<'_> {
         {
             // Empty, unless an older hepto-node without image support ran in the meantime.
             if dir.exists() && fs::remove_dir(&dir).is_err() {
-                let backup = dir.with_extension(format!("before-{}", unix_time()));
+                let backup = dir.with_extension(format!("before-{}", Timestamp::now().0));
                 self.rename(&dir, &backup)?;
             }
             let parent = dir.parent().unwrap_or(self.0);
@@ -385,13 +387,14 @@ impl Disk<'_> {
     /// Checks that the host's disk has space for a copy of this size.
     fn ensure_free_space(&self, bytes: u64) -> Result<(), Error> {
         let free = available_bytes(self.0)?;
-        match bytes == 0 || bytes + HOST_MARGIN_BYTES <= free {
-            true => Ok(()),
-            false => Err(Error::DiskRoom {
+        if bytes == 0 || bytes + HOST_MARGIN_BYTES <= free {
+            Ok(())
+        } else {
+            Err(Error::DiskRoom {
                 storage: self.0.into(),
                 needed: bytes + HOST_MARGIN_BYTES,
                 free,
-            }),
+            })
         }
     }
 
@@ -433,9 +436,4 @@ fn total_size(base: &Path, mut dirs: impl Iterator<Item = PathBuf>) -> Result<u6
 fn available_bytes(path: &Path) -> Result<u64, Error> {
     let stat = statvfs(path).map_err(|error| Error::disk("inspect", path, error))?;
     Ok(stat.f_bavail * stat.f_frsize)
-}
-
-fn unix_time() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    now.unwrap_or_default().as_secs()
 }

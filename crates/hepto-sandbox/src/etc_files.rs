@@ -53,7 +53,10 @@ pub struct HostAddresses {
 pub fn nameservers(text: &str) -> Vec<IpAddr> {
     let named = text.lines().filter_map(|line| {
         let (word, server) = line.trim().split_once(char::is_whitespace)?;
-        (word == "nameserver").then(|| server.trim().parse().ok())?
+        if word != "nameserver" {
+            return None;
+        }
+        server.trim().parse().ok()
     });
     named.collect()
 }

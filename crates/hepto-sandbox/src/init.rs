@@ -209,14 +209,21 @@ impl Init {
         }
         let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
         let mut next = || ready.next().unwrap_or(false);
+        // In the order of `fds`.
+        let signal = next();
+        let connection = next();
+        let outputs = self.outputs.iter().map(|_| next()).collect();
+        let mut notified = Vec::new();
+        for (id, _) in notifying() {
+            if next() {
+                notified.push(id.clone());
+            }
+        }
         Ok(Ready {
-            signal: next(),
-            connection: next(),
-            outputs: self.outputs.iter().map(|_| next()).collect(),
-            notified: notifying()
-                .filter(|_| next())
-                .map(|(id, _)| id.clone())
-                .collect(),
+            signal,
+            connection,
+            outputs,
+            notified,
             clients: self.clients.iter().map(|_| next()).collect(),
         })
     }

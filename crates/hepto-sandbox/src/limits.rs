@@ -12,6 +12,7 @@ mod pod_usage;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hepto_diagnostic::text;
 use serde::{Deserialize, Serialize};
@@ -44,8 +45,8 @@ pub struct Usage {
     pub memory: Option<u64>,
     /// Number of processes killed by the OOM killer.
     pub memory_kills: Option<u64>,
-    /// CPU time in microseconds.
-    pub cpu_us: Option<u64>,
+    /// CPU time used.
+    pub cpu_time: Option<Duration>,
     /// Number of 100 ms periods in which the node was throttled.
     pub cpu_throttled: Option<u64>,
     /// Processes and threads.
@@ -285,9 +286,10 @@ fn measure(hierarchies: &[Hierarchy]) -> Usage {
     };
     let mut usage = Usage::default();
     if let Some(memory) = find("memory") {
-        let (current, events) = match memory.version1 {
-            true => ("memory.usage_in_bytes", "memory.oom_control"),
-            false => ("memory.current", "memory.events"),
+        let (current, events) = if memory.version1 {
+            ("memory.usage_in_bytes", "memory.oom_control")
+        } else {
+            ("memory.current", "memory.events")
         };
         usage.memory = read_number(&memory.file(current));
         usage.memory_kills = read_counter(&memory.file(events), "oom_kill");
@@ -295,9 +297,9 @@ fn measure(hierarchies: &[Hierarchy]) -> Usage {
     if let Some(cpu) = find("cpu") {
         let stat = cpu.file("cpu.stat");
         usage.cpu_throttled = read_counter(&stat, "nr_throttled");
-        usage.cpu_us = match find("cpuacct") {
-            Some(cpuacct) => read_number(&cpuacct.file("cpuacct.usage")).map(|ns| ns / 1000),
-            None => read_counter(&stat, "usage_usec"),
+        usage.cpu_time = match find("cpuacct") {
+            Some(cpuacct) => read_number(&cpuacct.file("cpuacct.usage")).map(Duration::from_nanos),
+            None => read_counter(&stat, "usage_usec").map(Duration::from_micros),
         };
     }
     if let Some(pids) = find("pids") {

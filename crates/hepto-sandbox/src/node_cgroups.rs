@@ -23,13 +23,14 @@ impl NodeCgroups {
     /// Reads the cgroups from a node's run directory. There are none without a sandbox.
     pub fn of(run_directory: &Path) -> NodeCgroups {
         let record = CleanupRecord::read(run_directory).unwrap_or_default();
-        let is_freezer = |it: &&Hierarchy| it.name.split(',').any(|name| name == "freezer");
+        let is_freezer =
+            |hierarchy: &&Hierarchy| hierarchy.name.split(',').any(|name| name == "freezer");
         let all = || record.hierarchies.iter();
         let freezer = all()
             .find(is_freezer)
-            .or_else(|| all().find(|it| it.version1.is_none()));
+            .or_else(|| all().find(|hierarchy| hierarchy.version1.is_none()));
         NodeCgroups {
-            freezer: freezer.map(|it| it.directory.clone()),
+            freezer: freezer.map(|hierarchy| hierarchy.directory.clone()),
             entries: cgroup::entry_cgroups(&record.hierarchies),
         }
     }

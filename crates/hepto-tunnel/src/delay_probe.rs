@@ -144,9 +144,9 @@ impl Replies {
             let outbound_ms = peer_received.since(sent);
             let round_trip = wrap(i64::from(outbound_ms) + i64::from(received.since(peer_sent)));
             // Rounding to milliseconds can make a short round trip negative.
-            (-2..MAX_ROUND_TRIP_MS)
-                .contains(&round_trip)
-                .then_some(())?;
+            if !(-2..MAX_ROUND_TRIP_MS).contains(&round_trip) {
+                return None;
+            }
             Some(DelaySample {
                 age: Duration::from_millis(now.since(sent).try_into().ok()?),
                 outbound_ms,

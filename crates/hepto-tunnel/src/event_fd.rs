@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 
@@ -42,12 +43,12 @@ impl EventFd {
         self.fd.as_fd()
     }
 
-    /// Waits until it is set or `milliseconds` have elapsed. Returns true if it is set.
-    pub(crate) fn wait(&self, milliseconds: u32) -> bool {
+    /// Waits until it is set or `timeout` has elapsed. Returns true if it is set.
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
         let mut fds = [PollFd::new(&self.fd, PollFlags::IN)];
         let timeout = Timespec {
-            tv_sec: i64::from(milliseconds / 1000),
-            tv_nsec: (i64::from(milliseconds) % 1000) * 1_000_000,
+            tv_sec: timeout.as_secs().cast_signed(),
+            tv_nsec: timeout.subsec_nanos().into(),
         };
         // Treat EINTR as a timeout: every caller loops.
         poll(&mut fds, Some(&timeout)).is_ok_and(|ready| ready > 0)

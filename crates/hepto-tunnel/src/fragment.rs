@@ -216,12 +216,15 @@ mod tests {
     /// gap.
     fn reassemble(mut fragments: Vec<Vec<u8>>) -> (u8, Vec<u8>) {
         let v6 = |bytes: &[u8]| bytes[0] >> 4 == 6;
-        let position = |bytes: &[u8]| match v6(bytes) {
-            true => (word(bytes, 42) & !7, word(bytes, 42) & 1 != 0),
-            false => (
-                (word(bytes, 6) & OFFSET_MASK) * 8,
-                word(bytes, 6) & MORE_FRAGMENTS != 0,
-            ),
+        let position = |bytes: &[u8]| {
+            if v6(bytes) {
+                (word(bytes, 42) & !7, word(bytes, 42) & 1 != 0)
+            } else {
+                (
+                    (word(bytes, 6) & OFFSET_MASK) * 8,
+                    word(bytes, 6) & MORE_FRAGMENTS != 0,
+                )
+            }
         };
         fragments.sort_by_key(|bytes| position(bytes).0);
         let count = fragments.len();
@@ -262,10 +265,7 @@ mod tests {
             let once = fragments(&packet, max_len).expect("fragmentation succeeds");
             prop_assert_eq!(reassemble(once.clone()), original.clone());
             // The sender or another tunnel may already have fragmented it.
-            let twice = once.iter().rev().flat_map(|one| match one.len() > second_max_len {
-                true => fragments(one, second_max_len).expect("fragmentation succeeds"),
-                false => vec![one.clone()],
-            });
+            let twice = once.iter().rev().flat_map(|one| if one.len() > second_max_len { fragments(one, second_max_len).expect("fragmentation succeeds") } else { vec![one.clone()] });
             prop_assert_eq!(reassemble(twice.collect()), original);
         }
 

@@ -312,7 +312,10 @@ impl Peer {
         {
             state.last_stale = None;
         }
-        let probe_route = route.filter(|_| state.should_probe(in_use, idle_timeout, now));
+        let probe_route = match route {
+            Some(route) if state.should_probe(in_use, idle_timeout, now) => Some(route),
+            _ => None,
+        };
         let message = state.poll_transmit(now, timeouts, probe_route, out);
         let session = state.protocol.session_age().is_some();
         let changed = std::mem::replace(&mut state.had_session, session) != session;
@@ -330,13 +333,17 @@ impl Peer {
             }
             Some((outgoing.length(), to?))
         });
-        let live = endpoint.filter(|_| session).map(|endpoint| endpoint.remote);
+        let live = match endpoint {
+            Some(endpoint) if session => Some(endpoint.remote),
+            _ => None,
+        };
+        let suspicion = state.liveness.poll_suspicion(now);
         TickOutput {
             message,
             changed,
             dropped,
             live,
-            suspicion: state.liveness.poll_suspicion(now).filter(|_| session),
+            suspicion: if session { suspicion } else { None },
         }
     }
 
@@ -348,7 +355,10 @@ impl Peer {
             public_key: self.public_key,
             endpoint: self.endpoint().map(|endpoint| endpoint.remote),
             last_handshake,
-            handshake_age: (state.protocol.completed).map(|at| now.saturating_duration_since(at)),
+            handshake_age: state
+                .protocol
+                .completed
+                .map(|at| now.saturating_duration_since(at)),
             last_received: state.received.age(now),
             unanswered: state.liveness.unanswered(now),
             round_trip: state.liveness.rtt.smoothed(),

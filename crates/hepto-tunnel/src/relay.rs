@@ -126,8 +126,11 @@ impl Relay {
             return;
         }
         if state.pairs.len() >= MAX_PAIRS
-            && let Some((at, _)) =
-                (state.pairs.iter().enumerate()).min_by_key(|(_, pair)| pair.last_used)
+            && let Some((at, _)) = state
+                .pairs
+                .iter()
+                .enumerate()
+                .min_by_key(|(_, pair)| pair.last_used)
         {
             state.pairs.swap_remove(at);
         }
@@ -197,7 +200,9 @@ impl Relay {
         let mut state = self.lock();
         let is_active = |pair: &Pair| now.saturating_duration_since(pair.last_used) < IDLE_TIMEOUT;
         state.pairs.retain(is_active);
-        (state.pending).retain(|(_, since)| now.saturating_duration_since(*since) < IDLE_TIMEOUT);
+        state
+            .pending
+            .retain(|(_, since)| now.saturating_duration_since(*since) < IDLE_TIMEOUT);
     }
 
     /// Decides where to forward `bytes` of messages like `datagram`, which is not addressed to us.

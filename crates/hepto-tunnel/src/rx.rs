@@ -40,7 +40,7 @@ const BULK_SLEEP: Duration = Duration::from_micros(300);
 const SEND_BUFFER_BYTES: usize = 2 * MAX_DATAGRAM_BYTES;
 
 /// Backoff after a socket error that may persist.
-const ERROR_BACKOFF_MS: u32 = 100;
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The receive loop and its buffers.
 pub(crate) struct Receiver {
@@ -164,7 +164,7 @@ impl Receiver {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     tracing::debug!(%error, "the socket reports an error of an earlier datagram");
-                    shared.stop.wait(ERROR_BACKOFF_MS);
+                    shared.stop.wait(ERROR_BACKOFF);
                 }
             }
         }
@@ -231,7 +231,8 @@ impl Receiver {
                     .open(datagram, Message::Data { index: peer.index }, out)
                 {
                     Opened::Packet { length, .. }
-                        if (peer.only_service)
+                        if peer
+                            .only_service
                             .is_some_and(|service| !is_tcp_to(&out[..length], service)) =>
                     {
                         shared.counters.add(Reason::Spoofed, 1);
@@ -263,8 +264,9 @@ impl Receiver {
                         run_stats.authentic(slice);
                         // Ignore reports about us or about the sender itself. This cannot deadlock:
                         // no other thread locks two peers at once.
-                        if let Some(reported) =
-                            table.slot_by_key(&public_key).filter(|it| *it != slot)
+                        if let Some(reported) = table
+                            .slot_by_key(&public_key)
+                            .filter(|other| *other != slot)
                         {
                             table.peer(reported).suspect();
                         }

@@ -5,7 +5,7 @@ mod mtu_sender;
 
 use std::collections::HashSet;
 use std::io::ErrorKind;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use self::burst_sender::BurstProbeSender;
 use self::mtu_sender::MtuProbeSender;
@@ -20,9 +20,9 @@ use crate::socket_address::Endpoint;
 use crate::table::Table;
 
 /// Tick interval, which is the resolution of every timeout.
-const TICK_MS: u32 = 250;
+const TICK: Duration = Duration::from_millis(250);
 
-const TICKS_PER_SECOND: u64 = 1000 / TICK_MS as u64;
+const TICKS_PER_SECOND: u64 = 1000 / TICK.as_millis() as u64;
 
 /// Interval at which failed offloads are re-enabled: ten minutes.
 const OFFLOAD_RETRY_TICKS: u64 = 600 * TICKS_PER_SECOND;
@@ -37,7 +37,7 @@ pub(crate) fn run(shared: &Shared) {
     let mut burst_probes = BurstProbeSender::new();
     let mut mtu_probes = MtuProbeSender::default();
     let mut suspects = 0;
-    while !shared.stop.wait(TICK_MS) {
+    while !shared.stop.wait(TICK) {
         shared.heartbeats.timer.beat();
         if shared
             .heartbeats
@@ -79,8 +79,11 @@ pub(crate) fn run(shared: &Shared) {
         };
         suspects = 0;
         for entry in table.entries() {
-            let route = EchoRoute::between(&addresses, &entry.allowed_ips);
-            let route = route.filter(|_| !entry.peer.is_client());
+            let route = if entry.peer.is_client() {
+                None
+            } else {
+                EchoRoute::between(&addresses, &entry.allowed_ips)
+            };
             let is_higher = shared.handshake_filter.public_key() > entry.peer.public_key;
             let idle_timeout = IdleTimeout::new(peers, is_higher);
             let output = entry

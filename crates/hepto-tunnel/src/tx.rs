@@ -5,7 +5,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hepto_diagnostic::{diagnostic, log};
 
@@ -33,7 +33,7 @@ use crate::unreachable;
 const BATCH_BYTES: usize = 65_536;
 
 /// Backoff after a TUN error that may persist.
-const ERROR_BACKOFF_MS: u32 = 100;
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The transmit loop and its buffers.
 pub(crate) struct Sender {
@@ -136,7 +136,7 @@ impl Sender {
             self.failing = true;
             log!(WARN, diagnostic!(W_TUNNEL_READ), interface = shared.tun.name(), %error);
         }
-        shared.stop.wait(ERROR_BACKOFF_MS);
+        shared.stop.wait(ERROR_BACKOFF);
     }
 
     fn route(&mut self, table: &Table, shared: &Shared) {

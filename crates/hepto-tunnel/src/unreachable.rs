@@ -23,7 +23,12 @@ const MAX_MESSAGE_BYTES: usize = 40 + ICMP_HEADER_BYTES + MAX_QUOTED_BYTES;
 /// Responds to `packet` if it opens a connection to one of `Options::reject_offline`. There is no
 /// rate limit, because the response stays on this host, and a missing one causes a timeout.
 pub(crate) fn reject(packet: &[u8], shared: &Shared) {
-    let is_covered = |address| shared.reject_offline.iter().any(|it| it.contains(&address));
+    let is_covered = |address| {
+        shared
+            .reject_offline
+            .iter()
+            .any(|network| network.contains(&address))
+    };
     if !packet::destination(packet).is_some_and(is_covered) {
         return;
     }

@@ -25,7 +25,7 @@ fn report(key: u8, age: u64) -> PeerReport {
 
 /// Returns `(master_live, has_peers)` as passed to the k3s lifecycle.
 fn mesh_state(core: &mut Core, peers: &[PeerReport]) -> (bool, bool) {
-    let actions = core.on_sessions(peers, 0);
+    let actions = core.on_sessions(peers, Timestamp::EPOCH);
     let state = actions.iter().find_map(|action| match action {
         Action::Workload {
             master_live,
@@ -103,16 +103,16 @@ fn cluster_state(reset_at: u64, others: &[(&str, Datastore, u64)]) -> (Cluster, 
     for (key, (other, datastore, reset_at)) in (1..).zip(others) {
         core.on_peer(PeerChange::Set(Peer {
             datastore: *datastore,
-            reset_at: *reset_at,
+            reset_at: Timestamp(*reset_at),
             ..peer(other, key)
         }));
         reports.push(report(key, 10));
     }
-    let actions = core.on_sessions(&reports, reset_at);
+    let actions = core.on_sessions(&reports, Timestamp(reset_at));
     let state = actions.into_iter().find_map(|action| match action {
         Action::Workload {
             cluster, reset_at, ..
-        } => Some((cluster?.0, reset_at)),
+        } => Some((cluster?.0, reset_at.0)),
         _ => None,
     });
     state.expect("a workload action with HA state")

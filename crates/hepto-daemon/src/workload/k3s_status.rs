@@ -28,8 +28,8 @@ impl Workload {
             Some(supervisor) => {
                 let report = supervisor.report(&self.lifecycle);
                 let retry = report
-                    .retry_in_s
-                    .map(|seconds| format!("restarting in {seconds} s"));
+                    .retry_in
+                    .map(|delay| format!("restarting in {} s", delay.as_secs()));
                 let details = [report.waiting_for, report.last_error, retry];
                 (details.into_iter().flatten().collect(), report.pid)
             }

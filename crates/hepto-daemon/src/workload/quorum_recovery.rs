@@ -1,6 +1,6 @@
 //! Cluster reset: one master continues alone after the quorum is lost for good.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
 use hepto_config::Config;
@@ -39,8 +39,9 @@ impl Workload {
             return Err(diagnostic!(E_RECOVER_REACHED, masters));
         }
         let reset_times = others.iter().map(|other| other.reset_at);
-        let latest = reset_times.max().unwrap_or(0).max(self.reset_at());
-        cluster_reset::request(&directory, Timestamp::now().0.max(latest + 1))?;
+        let latest = reset_times.fold(self.reset_at(), Timestamp::max);
+        let reset_at = Timestamp::now().max(latest + Duration::from_secs(1));
+        cluster_reset::request(&directory, reset_at)?;
         log!(WARN, diagnostic!(W_K3S_RECOVERS));
         self.lifecycle.handle(Instant::now(), Event::ResetRequested);
         Ok(())

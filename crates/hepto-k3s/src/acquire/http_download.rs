@@ -28,7 +28,7 @@ impl Progress {
     /// Returns the completed percentage, if the total size is known.
     pub fn percent(&self) -> Option<u64> {
         let total = self.total.filter(|total| *total > 0)?;
-        Some((self.done.min(total)).saturating_mul(100) / total)
+        Some(self.done.min(total).saturating_mul(100) / total)
     }
 }
 
@@ -103,9 +103,10 @@ impl Download<'_> {
     pub fn file(&self, url: &str, partial: &Path, max_bytes: u64) -> Result<bool, Error> {
         let existing_len = fs::metadata(partial).map_or(0, |partial| partial.len());
         let validator = fs::read_to_string(validator_path(partial)).ok();
-        let resume = validator
-            .filter(|_| existing_len > 0)
-            .map(|tag| (existing_len, tag));
+        let resume = match validator {
+            Some(tag) if existing_len > 0 => Some((existing_len, tag)),
+            _ => None,
+        };
         let mut response = self.send(url, resume.as_ref())?;
         let resumed = match (response.status(), &resume) {
             (StatusCode::OK, _) => false,
@@ -150,12 +151,13 @@ impl Download<'_> {
                 .header("Range", format!("bytes={start}-"))
                 .header("If-Range", tag.trim());
         }
-        request
-            .call()
-            .map_err(|error| match self.cancel.is_cancelled() {
-                true => Error::Cancelled,
-                false => https_client::convert_error(url, error, self.timeouts),
-            })
+        request.call().map_err(|error| {
+            if self.cancel.is_cancelled() {
+                Error::Cancelled
+            } else {
+                https_client::convert_error(url, error, self.timeouts)
+            }
+        })
     }
 
     /// Fails early if the disk has less than `wanted` bytes free.

@@ -292,9 +292,10 @@ pub(super) fn copy(source: &File, to: &Path, cancel: &Cancel) -> Result<(), Erro
     });
     copied.map_err(|error| {
         let _ = fs::remove_file(to);
-        match cancel.is_cancelled() {
-            true => Error::Cancelled,
-            false => Error::disk("write", to, error),
+        if cancel.is_cancelled() {
+            Error::Cancelled
+        } else {
+            Error::disk("write", to, error)
         }
     })
 }

@@ -89,8 +89,10 @@ pub fn is_change(key: &str, old: &[u8], new: &[u8]) -> bool {
         return false;
     };
     let objects = [old, new].map(|value| field(value.strip_prefix(b"k8s\0")?, ENVELOPE_OBJECT));
-    let metadata = (objects.iter()).filter_map(|object| fields(field((*object)?, METADATA)?));
-    let metadata = Vec::from_iter(metadata.flatten());
+    let metadata = objects
+        .iter()
+        .filter_map(|object| fields(field((*object)?, METADATA)?));
+    let metadata: Vec<_> = metadata.flatten().collect();
     if has_prefix(path, RECREATED) && metadata.iter().any(|entry| entry.0 == OWNER_REFERENCES) {
         return false;
     }
@@ -105,7 +107,9 @@ pub fn is_change(key: &str, old: &[u8], new: &[u8]) -> bool {
 }
 
 fn has_prefix(text: &[u8], prefixes: &str) -> bool {
-    (prefixes.split(' ')).any(|prefix| text.starts_with(prefix.as_bytes()))
+    prefixes
+        .split(' ')
+        .any(|prefix| text.starts_with(prefix.as_bytes()))
 }
 
 /// Returns a custom resource without what status updates change.

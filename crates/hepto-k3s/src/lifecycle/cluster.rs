@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 
 use super::timeouts::{ADDRESS_SYNC_DELAY, PEER_WAIT_TIMEOUT};
@@ -50,10 +51,10 @@ pub(super) struct HaState {
     is_stable: bool,
     /// While there is no quorum: the unreachable masters, and the time at which it was lost.
     missing: Option<(String, Instant)>,
-    /// Time of the last reset of this node's cluster, in Unix seconds; 0 for never.
-    pub reset_at: u64,
+    /// Time of the last reset of this node's cluster; the epoch for never.
+    pub reset_at: Timestamp,
     /// Reset time of the cluster that another master currently serves.
-    pub served_reset_at: u64,
+    pub served_reset_at: Timestamp,
     /// k3s is to reset the cluster from the data on disk.
     pub reset_pending: bool,
 }
@@ -66,8 +67,8 @@ impl HaState {
             since: None,
             is_stable: false,
             missing: None,
-            reset_at: 0,
-            served_reset_at: 0,
+            reset_at: Timestamp::EPOCH,
+            served_reset_at: Timestamp::EPOCH,
             reset_pending: false,
         }
     }

@@ -1,5 +1,6 @@
 //! Inputs and outputs of the lifecycle state machine.
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
 
 use super::cluster::Cluster;
@@ -25,15 +26,15 @@ pub enum Event {
     MissingMasters(Option<String>),
     /// Reset time of the cluster that a master currently serves. Sent every second.
     ServedResetTime {
-        /// Unix seconds; 0 for never. See [`cluster_reset`](crate::cluster_reset).
-        reset_at: u64,
+        /// The epoch for never. See [`cluster_reset`](crate::cluster_reset).
+        reset_at: Timestamp,
     },
     /// The owner has requested a cluster reset.
     ResetRequested,
     /// k3s has completed the cluster reset and exited.
     ResetCompleted {
-        /// Time of the reset request, in Unix seconds.
-        timestamp: u64,
+        /// Time of the reset request.
+        timestamp: Timestamp,
     },
     /// k3s's data on disk now makes it a member of the HA cluster.
     Joined,

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use hepto_base::Timestamp;
+
 use super::cluster::{Cluster, Membership};
 use super::stage::{Probe, Stage};
 use super::timeouts::JOIN_TARGET_TIMEOUT;
@@ -48,7 +50,7 @@ impl Lifecycle {
     /// Handles the reset time of the cluster that another master serves. Members from before a
     /// reset must rejoin: a master's datastore is obsolete, and an agent's kubelet may have seen
     /// state that the new cluster lacks.
-    pub(super) fn on_served_reset_time(&mut self, now: Instant, reset_at: u64) {
+    pub(super) fn on_served_reset_time(&mut self, now: Instant, reset_at: Timestamp) {
         if let Some(ha) = &mut self.mesh.ha {
             ha.served_reset_at = reset_at;
             if ha.is_superseded() {
@@ -72,7 +74,7 @@ impl Lifecycle {
     }
 
     /// Handles the exit after a cluster reset. It is expected, so k3s restarts without a backoff.
-    pub(super) fn on_reset_completed(&mut self, timestamp: u64) {
+    pub(super) fn on_reset_completed(&mut self, timestamp: Timestamp) {
         if let Some(ha) = &mut self.mesh.ha {
             ha.reset_pending = false;
             ha.reset_at = timestamp;

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use hepto_base::Timestamp;
+
 use super::cluster::Membership;
 use super::health::Health;
 use super::stage::{Probe, Running, Stage};
@@ -48,20 +50,27 @@ impl Lifecycle {
 
     /// Returns the precondition that blocks k3s in an HA cluster, if any.
     pub fn awaited(&self) -> Option<&str> {
-        let ha = self.mesh.ha.as_ref()?;
-        ha.awaited().filter(|_| !self.mesh.allows_k3s())
+        if self.mesh.allows_k3s() {
+            return None;
+        }
+        self.mesh.ha.as_ref()?.awaited()
     }
 
     /// Returns the masters that are missing for a quorum, and the time at which it was lost.
     pub fn missing_masters(&self) -> Option<(&str, Instant)> {
         // After a cluster reset, a single master may be a quorum by itself.
-        let is_ready = self.state() == State::Ready;
-        self.mesh.ha.as_ref()?.missing().filter(|_| !is_ready)
+        if self.state() == State::Ready {
+            return None;
+        }
+        self.mesh.ha.as_ref()?.missing()
     }
 
-    /// Returns the time of the last reset of this node's cluster, in Unix seconds; 0 for never.
-    pub fn reset_at(&self) -> u64 {
-        self.mesh.ha.as_ref().map_or(0, |ha| ha.reset_at)
+    /// Returns the time of the last reset of this node's cluster; the epoch for never.
+    pub fn reset_at(&self) -> Timestamp {
+        self.mesh
+            .ha
+            .as_ref()
+            .map_or(Timestamp::EPOCH, |ha| ha.reset_at)
     }
 
     /// Returns the join method of the last started k3s.
@@ -96,7 +105,7 @@ impl Lifecycle {
     pub fn ha_conversion_blocker(&self) -> Option<&str> {
         let ha = self.mesh.ha.as_ref()?;
         let is_standalone = ha.membership == Membership::Standalone && self.mesh.allows_k3s();
-        ha.awaited().filter(|_| is_standalone)
+        if is_standalone { ha.awaited() } else { None }
     }
 
     /// Returns whether this HA master serves other nodes, according to the probes so far.
@@ -160,8 +169,10 @@ impl Lifecycle {
         if self.awaits_master() {
             return self.awaited().unwrap_or("the master is not a live peer");
         }
-        let probe_error = self.last_error().filter(|_| self.not_ready.is_some());
-        probe_error.unwrap_or("k3s has not reported READY")
+        match self.last_error() {
+            Some(probe_error) if self.not_ready.is_some() => probe_error,
+            _ => "k3s has not reported READY",
+        }
     }
 
     /// Returns the reason for the last unexpected exit or failed start, until k3s is ready again.
@@ -204,8 +215,10 @@ impl Lifecycle {
         if self.awaits_restart_lock() {
             return self.upgrade.target().map(|target| target.name.as_str());
         }
-        let attempt = self.attempt().filter(|_| self.upgrade.is_trying())?;
-        Some(&attempt.to.name)
+        if !self.upgrade.is_trying() {
+            return None;
+        }
+        Some(&self.attempt()?.to.name)
     }
 
     /// The k3s that the next upgrade rolls back to.

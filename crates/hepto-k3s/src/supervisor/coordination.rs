@@ -67,10 +67,10 @@ impl Coordinator {
 
     /// Describes what a pending restart is waiting for.
     pub fn awaited(&self, lifecycle: &Lifecycle) -> Option<String> {
-        let restart_lock = self
-            .restart_lock
-            .as_ref()
-            .filter(|_| lifecycle.awaits_restart_lock())?;
+        if !lifecycle.awaits_restart_lock() {
+            return None;
+        }
+        let restart_lock = self.restart_lock.as_ref()?;
         Some(match &restart_lock.last {
             Some(LockStatus::Waiting(message)) => {
                 format!("its turn to be restarted, until {message}")

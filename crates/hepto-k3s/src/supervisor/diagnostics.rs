@@ -154,19 +154,20 @@ impl Supervisor {
         let since = Instant::now().saturating_duration_since(lifecycle.since());
         let is_before_ready =
             lifecycle.state() == State::Joining && lifecycle.not_ready().is_none();
-        (is_before_ready && since >= LOG_CHECK_DELAY)
-            .then(|| self.last_error())
-            .flatten()
+        if !is_before_ready || since < LOG_CHECK_DELAY {
+            return None;
+        }
+        self.last_error()
     }
 }
 
 /// Returns the last exit reason while it is still relevant.
 pub(super) fn recent_exit_reason(lifecycle: &Lifecycle) -> Option<&str> {
     let since = Instant::now().saturating_duration_since(lifecycle.since());
-    let is_exit_reason_stale = is_exit_reason_stale(lifecycle.state(), since);
-    lifecycle
-        .last_exit_reason()
-        .filter(|_| !is_exit_reason_stale)
+    if is_exit_reason_stale(lifecycle.state(), since) {
+        return None;
+    }
+    lifecycle.last_exit_reason()
 }
 
 /// Warns that k3s exited unexpectedly and has not been ready since.
@@ -191,9 +192,10 @@ fn fix_for_exit(reason: &str) -> Text {
     }
     // Message of `ErrDifferentToken` in k3s's pkg/cluster: the data is encrypted with the token,
     // which is the cluster key.
-    match reason.contains("encrypted with different token") {
-        true => text!(k3s_fix_different_token),
-        false => text!(k3s_check_log),
+    if reason.contains("encrypted with different token") {
+        text!(k3s_fix_different_token)
+    } else {
+        text!(k3s_check_log)
     }
 }
 

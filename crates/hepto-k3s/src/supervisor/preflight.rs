@@ -18,9 +18,10 @@ impl Preflight {
     pub fn run(directory: &Path, init: Option<i32>, has_datastore: bool) -> Preflight {
         Preflight {
             repair_error: repair::run(directory, init).err(),
-            datastore_damage: match has_datastore {
-                true => datastore_guard::find_damage(directory),
-                false => None,
+            datastore_damage: if has_datastore {
+                datastore_guard::find_damage(directory)
+            } else {
+                None
             },
         }
     }

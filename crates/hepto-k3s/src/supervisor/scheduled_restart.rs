@@ -103,7 +103,7 @@ impl Supervisor {
         };
         diagnostics.extend(
             self.state_diagnostic(lifecycle)
-                .filter(|it| !is_explained(it)),
+                .filter(|diagnostic| !is_explained(diagnostic)),
         );
         let k3s = lifecycle.pid().and(self.host_pid);
         diagnostics.extend(k3s.and_then(repair::leftovers));

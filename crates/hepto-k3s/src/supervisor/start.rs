@@ -113,11 +113,12 @@ impl Supervisor {
         if matches!(lifecycle.join(), Join::Via(_)) {
             ha::delay_rejoin(&self.settings.directory)?;
         }
-        match self.role == self.settings.arguments.role {
-            true => self.write_start_files(self.kubernetes, lifecycle.join()),
+        if self.role == self.settings.arguments.role {
+            self.write_start_files(self.kubernetes, lifecycle.join())?;
+        } else {
             // A leaving master keeps the settings with which it was started.
-            false => ha::refuse_removed(&self.settings.directory),
-        }?;
+            ha::refuse_removed(&self.settings.directory)?;
+        }
         self.record_maintenance();
         let program = self.program(binary);
         self.log_start =

@@ -70,9 +70,10 @@ pub fn prepare(directory: &Path, store: &Store, plan: &Plan) -> Result<(), Diagn
         }
         Plan::Rollback(from) => {
             verify_stored(store, from)?;
-            match backup.exists() {
-                true => Ok(datastore::restore(&backup, &datastore)?),
-                false => Ok(()),
+            if backup.exists() {
+                Ok(datastore::restore(&backup, &datastore)?)
+            } else {
+                Ok(())
             }
         }
         Plan::Upgrade(_) | Plan::Start(_) => Ok(()),

@@ -190,7 +190,8 @@ fn unpack(
                     (_, Some(inner), Some(extractor)) => extractor.file(inner, mode, &mut bytes)?,
                     (PEER_STORE, ..) => peer_store = buffered(&mut bytes)?,
                     (_, Some(_), None) => {
-                        if let Some((_, datastore)) = metadata.as_ref().filter(|_| check_datastore)
+                        if check_datastore
+                            && let Some((_, datastore)) = &metadata
                             && datastore.path(Path::new(NODE)) == Path::new(&name)
                         {
                             integrity = Some(datastore.verify(&mut bytes, length));

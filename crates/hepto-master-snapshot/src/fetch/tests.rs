@@ -47,7 +47,9 @@ fn member_downloads_snapshots_and_nothing_else() {
 
     let mut snapshot = stored(0, 1);
     let mut received = Vec::new();
-    let bytes = Vec::from_iter((0..snapshot.size).map(|index| (index % 249) as u8));
+    let bytes: Vec<_> = (0..snapshot.size)
+        .map(|index| (index % 249) as u8)
+        .collect();
     store.create_dir().unwrap();
     for name in [&snapshot.name, ".datastore", "../key"] {
         fs::write(store.path(name), &bytes).unwrap();
@@ -76,7 +78,9 @@ fn invalid_and_excess_entries_are_dropped() {
     let mut entries = vec![stored(0, 1); 100];
     entries[0].name = "../x".into();
     entries[1].made = Timestamp(u64::from(u32::MAX));
-    (network.server).handle(move |_call, _request: ListRequest| Ok(listing(&entries)));
+    network
+        .server
+        .handle(move |_call, _request: ListRequest| Ok(listing(&entries)));
     network.wait_for(STREAM_PORT);
     let listed = list(network.route("agent"), &master()).unwrap();
     assert_eq!(listed.snapshots, vec![stored(0, 1); MAX_LISTED - 2]);

@@ -26,7 +26,10 @@ fn simulate(writes: impl Fn(u32) -> Vec<String>) -> Vec<u32> {
 
 #[test]
 fn related_changes_cause_one_snapshot() {
-    let writes = |poll| Vec::from_iter([5, 6].contains(&poll).then(|| format!("{poll}")));
+    let writes = |poll| match poll {
+        5 | 6 => vec![format!("{poll}")],
+        _ => Vec::new(),
+    };
     assert_eq!(simulate(writes), [6]);
 }
 
@@ -52,7 +55,13 @@ fn endless_new_objects_hit_the_total_limit() {
 
 #[test]
 fn change_beyond_the_limit_is_deferred() {
-    let snapshots = simulate(|poll| Vec::from_iter((poll < 40).then(String::new)));
+    let snapshots = simulate(|poll| {
+        if poll < 40 {
+            vec![String::new()]
+        } else {
+            Vec::new()
+        }
+    });
     assert_eq!(snapshots[11..], [23, 91]);
 }
 

@@ -137,14 +137,14 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The end of an invitation in seconds since 1970. Other members compare it with their own clocks.
-fn expiry(now: Timestamp, validity: Duration) -> Result<u64, Diagnostic> {
+/// The end of an invitation. Other members compare it with their own clocks.
+fn expiry(now: Timestamp, validity: Duration) -> Result<Timestamp, Diagnostic> {
     if now.0 < EARLIEST_PLAUSIBLE_TIME {
         return Err(diagnostic!(E_INVITE_CLOCK, time = now));
     }
     // A statement stores whole minutes, and would round down.
     let end = now.0.saturating_add(validity.as_secs());
-    Ok(end.checked_next_multiple_of(60).unwrap_or(end))
+    Ok(Timestamp(end.checked_next_multiple_of(60).unwrap_or(end)))
 }
 
 fn at_least_a_minute(text: &str) -> anyhow::Result<Duration> {
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(error.code(), Code::E_INVITE_CLOCK);
         assert_eq!(
             expiry(Timestamp(1_799_999_941), day).ok(),
-            Some(1_800_086_400)
+            Some(Timestamp(1_800_086_400))
         );
     }
 }

@@ -26,7 +26,7 @@ pub fn statement(content: &Content) -> String {
         StatementKind::Lock => "every new node that has the overlay key will be admitted".into(),
         StatementKind::Invite if nobody => format!("the invitation for {name} will be withdrawn"),
         StatementKind::Invite => {
-            let until = Timestamp(content.tail().until.unwrap_or_default());
+            let until = content.tail().until.unwrap_or(Timestamp::EPOCH);
             format!("one new machine may join as {name} and have the cluster's keys, until {until}")
         }
         StatementKind::Rotate => "the overlay key will be replaced".into(),

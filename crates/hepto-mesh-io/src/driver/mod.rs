@@ -16,8 +16,9 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error, log, text};
 use tokio::sync::{mpsc, oneshot};
 
@@ -172,7 +173,7 @@ pub fn spawn(
     let boot = random()?;
     let seed = random()?;
     let keys = settings.key.derive(&settings.cluster);
-    let gossip = (settings.gossip).then(|| run::gossip_settings(&settings));
+    let gossip = settings.gossip.then(|| run::gossip_settings(&settings));
     let prefixes = settings.prefixes.clone();
     let core = core::Settings {
         cluster: settings.cluster,
@@ -262,7 +263,7 @@ fn load_peer_store(
     };
     match Saved::decode(&bytes, cluster) {
         Ok(mut saved) => {
-            saved.resume(unix_time());
+            saved.resume(Timestamp::now());
             Ok((file, saved))
         }
         Err(error) => {
@@ -272,12 +273,6 @@ fn load_peer_store(
             Ok((file, Saved::default()))
         }
     }
-}
-
-/// Wall-clock time in Unix seconds. Only for display, never for decisions.
-fn unix_time() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.as_secs())
 }
 
 fn random<const N: usize>() -> Result<[u8; N], Error> {

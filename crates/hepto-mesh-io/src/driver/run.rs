@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, log, text};
 use tokio::sync::mpsc;
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::inbox::{Inbound, InboxReceiver};
 use super::peer_store_file::PeerStoreFile;
-use super::{Command, Event, Report, SendFn, Settings, unix_time};
+use super::{Command, Event, Report, SendFn, Settings};
 use crate::gossip::{self, Gossip, GossipEvent, Keys, KnownNode, RecordInfo, Timing, View};
 use hepto_base::name::NodeName;
 use hepto_mesh::address::Prefixes;
@@ -142,7 +143,7 @@ impl Driver {
                         bytes,
                         from,
                         to,
-                        clock: unix_time(),
+                        clock: Timestamp::now(),
                     });
                 }
                 Wakeup::Gossip(GossipEvent::Record(record)) => {
@@ -319,7 +320,7 @@ impl Driver {
     fn save(&mut self) {
         self.save_at = None;
         let saved = Saved {
-            written: unix_time(),
+            written: Timestamp::now(),
             ..self.core.saved(Instant::now())
         };
         match self.store.write(saved.encode()) {

@@ -87,10 +87,11 @@ impl Cluster {
             self.wait("the node applies", |cluster| {
                 let report = cluster.world.nodes[on].report(cluster.world.now);
                 let mut applicants = report.applicants.iter();
-                let applies = applicants.any(|it| it.name == node_name(target));
-                applies
-                    .then_some(())
-                    .ok_or(Mismatch(format!("n{target} at n{on}")))
+                let applies = applicants.any(|applicant| applicant.name == node_name(target));
+                if !applies {
+                    return Err(Mismatch(format!("n{target} at n{on}")));
+                }
+                Ok(())
             });
         }
         let statements = self.sign(on, command);
@@ -105,7 +106,9 @@ impl Cluster {
 
     fn back_up(&mut self) {
         let nodes = self.world.nodes.iter();
-        self.backup = (nodes.map(|it| (it.disk.clone(), it.settings.keys.clone()))).collect();
+        self.backup = nodes
+            .map(|machine| (machine.disk.clone(), machine.settings.keys.clone()))
+            .collect();
     }
 
     fn restore(&mut self, node: usize) {
@@ -142,18 +145,23 @@ impl Cluster {
                 .parse::<usize>()
                 .expect("a name such as n3")
         };
-        (members.iter().map(|it| number(&it.name)).chain([node])).collect()
+        members
+            .iter()
+            .map(|member| number(&member.name))
+            .chain([node])
+            .collect()
     }
 
     /// Whether all members of a side list the expected members, reach each other, and have the
     /// same key and lock. Those in `either` may be listed or not, but by all or none.
     fn matches(&self, side: &Side, either: &Nodes) -> Result<(), Mismatch> {
-        let members = Vec::from_iter(side.members());
-        let expected = &Nodes::from_iter(0..self.world.nodes.len()) - &side.revoked;
+        let members: Vec<_> = side.members().into_iter().collect();
+        let all: Nodes = (0..self.world.nodes.len()).collect();
+        let expected = &all - &side.revoked;
         let state = |node: usize| {
-            let it = &self.world.nodes[node];
-            let core = it.core.as_ref().expect("the node runs");
-            let closed = it.report(self.world.now).closed;
+            let machine = &self.world.nodes[node];
+            let core = machine.core.as_ref().expect("the node runs");
+            let closed = machine.report(self.world.now).closed;
             (self.listed(node), closed, core.overlay_key().check_value())
         };
         for node in members.iter().copied() {
@@ -166,14 +174,14 @@ impl Cluster {
                 )));
             }
             let mut revoked = side.revoked.difference(either);
-            if let Some(revoked) = revoked.find(|it| self.world.connected(node, **it)) {
+            if let Some(revoked) = revoked.find(|other| self.world.connected(node, **other)) {
                 return Err(Mismatch(format!("n{node} talks to the revoked n{revoked}")));
             }
         }
-        let connected = self.world.all_connected(&members);
-        connected
-            .then_some(())
-            .ok_or(Mismatch(format!("{members:?} are not connected")))
+        if !self.world.all_connected(&members) {
+            return Err(Mismatch(format!("{members:?} are not connected")));
+        }
+        Ok(())
     }
 
     fn wait(&mut self, what: &str, check: impl Fn(&Self) -> Result<(), Mismatch>) {
@@ -203,11 +211,13 @@ impl StateMachineTest for Cluster {
 
     fn init_test(model: &Model) -> Self {
         let mut world = World::cluster(model.seed, NODES, NODES);
-        let operator = (model.has_operator).then(|| Identity::generate(&mut world.rng));
+        let operator = model
+            .has_operator
+            .then(|| Identity::generate(&mut world.rng));
         for node in 0..NODES {
             let settings = &mut world.nodes[node].settings;
             settings.masters = model.masters.iter().copied().map(node_name).collect();
-            settings.operator = operator.as_ref().map(|it| digest(&it.public()));
+            settings.operator = operator.as_ref().map(|operator| digest(&operator.public()));
             settings.relay = Some(false);
             world.boot(node);
         }
@@ -238,7 +248,8 @@ impl StateMachineTest for Cluster {
                 cluster.submit(on, &statements);
             }
             Transition::Split(cut) => {
-                for (one, other) in (cut.iter())
+                for (one, other) in cut
+                    .iter()
                     .flat_map(|one| model.sides[0].nodes.iter().map(move |other| (one, other)))
                 {
                     let [one, other] = [one, other].map(|node| World::address(*node).ip());

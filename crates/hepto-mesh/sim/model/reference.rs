@@ -169,7 +169,9 @@ impl Model {
         let is_alone = |master: &usize| *master == author || !side.nodes.contains(master);
         !self.has_operator
             && self.masters.iter().all(is_alone)
-            && (other.history).contains(&(self.safe(), Command::Revoke(author)))
+            && other
+                .history
+                .contains(&(self.safe(), Command::Revoke(author)))
     }
 
     /// A revocation holds unless its own side has accepted the node since.
@@ -189,7 +191,9 @@ impl Model {
             let mut revoked_here = Nodes::new();
             for (author, command) in side.history.iter().copied() {
                 let is_doubtful = doubtful.contains(&author);
-                self.overruled.extend(is_doubtful.then_some(author));
+                if is_doubtful {
+                    self.overruled.insert(author);
+                }
                 match command {
                     _ if self.is_void(author, side, other) => {}
                     Command::Revoke(target) | Command::Accept(target) if is_doubtful => {
@@ -271,10 +275,10 @@ impl ReferenceStateMachine for Model {
             }
         }
         if let [whole] = &model.sides[..] {
-            let cut = subsequence(Vec::from_iter(all()), 2..=4);
+            let cut = subsequence(all().collect::<Vec<_>>(), 2..=4);
             let split = cut.prop_map(|nodes| Transition::Split(nodes.into_iter().collect()));
             strategies.push((20, split.boxed()));
-            let candidates = Vec::from_iter(whole.members().range(..CANDIDATES).copied());
+            let candidates: Vec<_> = whole.members().range(..CANDIDATES).copied().collect();
             let masters = subsequence(candidates.clone(), 1..=candidates.len()).prop_shuffle();
             strategies.push((8, masters.prop_map(Transition::ChangeMasters).boxed()));
         }
@@ -291,7 +295,7 @@ impl ReferenceStateMachine for Model {
             Transition::Apply { on, target } => {
                 model.signed.contains(&target) && model.may_run(on, Command::Revoke(target))
             }
-            Transition::Split(ref nodes) => is_whole && nodes.iter().all(|it| *it < model.size),
+            Transition::Split(ref nodes) => is_whole && nodes.iter().all(|node| *node < model.size),
             Transition::Heal => !is_whole,
             Transition::Restart(node) => node < model.size,
             Transition::Backup => is_whole,

@@ -33,8 +33,11 @@ impl Tunnel {
         let is_handshake = matches!(packet, Packet::Initiation { .. } | Packet::Response { .. });
         let permitted = self.routes.get(&(from, to)).copied();
         let is_allowed =
-            permitted.is_some_and(|it| is_from_endpoint && (is_handshake || it.knows_index));
-        let next_hop = self.peers.get(&to).filter(|_| is_allowed)?.endpoint?;
+            permitted.is_some_and(|route| is_from_endpoint && (is_handshake || route.knows_index));
+        if !is_allowed {
+            return None;
+        }
+        let next_hop = self.peers.get(&to)?.endpoint?;
         for direction in [(from, to), (to, from)] {
             let route = self
                 .routes
@@ -48,7 +51,9 @@ impl Tunnel {
 
     /// Returns the next hop for data from `from` to `to`.
     pub fn next_hop(&self, from: &Key, to: &Key) -> Option<SocketAddr> {
-        let is_allowed = self.routes.get(&(*from, *to))?.knows_index;
-        self.peers.get(to).filter(|_| is_allowed)?.endpoint
+        if !self.routes.get(&(*from, *to))?.knows_index {
+            return None;
+        }
+        self.peers.get(to)?.endpoint
     }
 }

@@ -65,7 +65,7 @@ impl PeerTunnel {
 
 impl Tunnel {
     /// Runs the timers. Called once per second.
-    pub fn tick(&mut self, clock: u64, now: Instant) -> Vec<Outgoing> {
+    pub fn tick(&mut self, clock: Duration, now: Instant) -> Vec<Outgoing> {
         self.routes
             .retain(|_, route| now - route.used < REJECT_AFTER_TIME);
         let mut sent = Vec::new();
@@ -122,7 +122,10 @@ impl Tunnel {
                 Duration::ZERO
             };
             let due = peer.session.is_some() && peer.is_probe_due(idle_timeout + extra, now);
-            due.then(|| peer.data(from, *to, true, now)).flatten()
+            if !due {
+                return None;
+            }
+            peer.data(from, *to, true, now)
         };
         self.peers.iter_mut().filter_map(probe).collect()
     }

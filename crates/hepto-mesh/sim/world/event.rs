@@ -85,10 +85,10 @@ impl World {
             }
             Event::Second { node, run } if self.runs(node, run) => {
                 let now = self.now;
-                let it = &mut self.nodes[node];
-                let clock = (it.clock + (now - self.start)).as_nanos() as u64;
-                let sent = it.tunnel.tick(clock, now);
-                if it.tunnel.is_probing() {
+                let machine = &mut self.nodes[node];
+                let clock = machine.clock + (now - self.start);
+                let sent = machine.tunnel.tick(clock, now);
+                if machine.tunnel.is_probing() {
                     self.at(tunnel::PROBE_INTERVAL, Event::Probe { node, run });
                 }
                 self.send_all(node, sent);

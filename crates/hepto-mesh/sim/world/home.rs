@@ -28,7 +28,10 @@ impl World {
     /// Puts a node into the home of that router. All homes use the same private prefix.
     pub fn put_into(&mut self, node: usize, home: usize) {
         self.nodes[node].router = None;
-        let number = self.nodes.iter().filter(|it| it.router == Some(home));
+        let number = self
+            .nodes
+            .iter()
+            .filter(|machine| machine.router == Some(home));
         let host = u8::try_from(number.count()).expect("host number fits in u8") + 2;
         self.nodes[node].router = Some(home);
         let ipv6 = self.nodes[node].addresses.iter().copied();
@@ -47,9 +50,12 @@ impl World {
     pub fn outer_address(&self, node: usize, ipv4: bool) -> Option<IpAddr> {
         let own = self.nodes[node].addresses.iter();
         let own = own.copied().find(|ip| ip.is_ipv4() == ipv4)?;
+        if !ipv4 {
+            return Some(own);
+        }
         let routers = self.routers_above(node, true);
         let public = routers.last().map(|router| self.routers[*router].public);
-        Some(public.filter(|_| ipv4).map_or(own, IpAddr::V4))
+        Some(public.map_or(own, IpAddr::V4))
     }
 
     /// Whether any of `addresses` is the node's public address.
@@ -60,9 +66,13 @@ impl World {
 
     /// Returns a node's interface and configured addresses.
     pub fn published_addresses(&self, node: usize) -> BTreeSet<SocketAddr> {
-        let it = &self.nodes[node];
-        let own = it.addresses.iter().map(|ip| SocketAddr::new(*ip, it.port));
-        own.chain(it.settings.endpoints.iter().copied()).collect()
+        let machine = &self.nodes[node];
+        let own = machine
+            .addresses
+            .iter()
+            .map(|ip| SocketAddr::new(*ip, machine.port));
+        own.chain(machine.settings.endpoints.iter().copied())
+            .collect()
     }
 
     /// Clears the state of all routers in front of a node.
@@ -75,17 +85,23 @@ impl World {
     /// Returns the routers that an outbound packet of this family passes.
     fn routers_above(&self, node: usize, ipv4: bool) -> Vec<usize> {
         let first = self.nodes[node].router;
-        let carrier = |router: &usize| self.routers[*router].carrier.filter(|_| ipv4);
+        if !ipv4 {
+            return first.into_iter().collect();
+        }
+        let carrier = |router: &usize| self.routers[*router].carrier;
         std::iter::successors(first, carrier).collect()
     }
 
     /// Returns the node's source address for packets to `to`, and whether they stay in its home.
     fn source(&self, node: usize, port: u16, to: SocketAddr) -> Option<(SocketAddr, bool)> {
-        let it = &self.nodes[node];
-        let own = it.addresses.iter().find(|ip| ip.is_ipv4() == to.is_ipv4());
+        let machine = &self.nodes[node];
+        let own = machine
+            .addresses
+            .iter()
+            .find(|ip| ip.is_ipv4() == to.is_ipv4());
         let is_neighbour =
-            |other: &Node| other.router == it.router && other.addresses.contains(&to.ip());
-        let is_local = it.router.is_some() && self.nodes.iter().any(is_neighbour);
+            |other: &Node| other.router == machine.router && other.addresses.contains(&to.ip());
+        let is_local = machine.router.is_some() && self.nodes.iter().any(is_neighbour);
         Some((SocketAddr::new(*own?, port), is_local))
     }
 
@@ -157,7 +173,9 @@ impl World {
         let mut to = to;
         if segment.is_none() && to.is_ipv6() {
             let mut nodes = self.nodes.iter();
-            segment = nodes.find(|it| it.addresses.contains(&to.ip()))?.router;
+            segment = nodes
+                .find(|machine| machine.addresses.contains(&to.ip()))?
+                .router;
             if let Some(router) = segment {
                 self.routers[router].inbound(from, to, self.now)?;
             }
@@ -168,12 +186,15 @@ impl World {
             to = self.routers[router].inbound(from, to, self.now)?;
             segment = Some(router);
         }
-        let is_destination = |it: &Node| it.router == segment && it.addresses.contains(&to.ip());
-        (self.nodes.iter()).position(|node| is_destination(node) && node.port == to.port())
+        let is_destination =
+            |machine: &Node| machine.router == segment && machine.addresses.contains(&to.ip());
+        self.nodes
+            .iter()
+            .position(|node| is_destination(node) && node.port == to.port())
     }
 
     fn router_at(&self, segment: Segment, ip: IpAddr) -> Option<usize> {
         let mut routers = self.routers.iter();
-        routers.position(|it| it.carrier == segment && IpAddr::V4(it.public) == ip)
+        routers.position(|router| router.carrier == segment && IpAddr::V4(router.public) == ip)
     }
 }

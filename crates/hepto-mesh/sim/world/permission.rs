@@ -17,7 +17,10 @@ impl World {
         relay: usize,
         message: &[u8],
     ) {
-        let Some(sender) = sender.filter(|_| message.len() == REQUEST_MIN) else {
+        if message.len() != REQUEST_MIN {
+            return;
+        }
+        let Some(sender) = sender else {
             return;
         };
         let body = Seal::new(&self.nodes[relay].settings.keys).open(message);

@@ -109,17 +109,18 @@ impl World {
             return;
         };
         let now = self.now;
-        let it = &mut self.nodes[node];
-        if now < it.offline_until || it.core.is_none() {
+        let machine = &mut self.nodes[node];
+        if now < machine.offline_until || machine.core.is_none() {
             return;
         }
         match in_flight.payload {
             Payload::Message(bytes) => {
-                let own = it.core.as_ref().expect("node is running").key_ids();
+                let own = machine.core.as_ref().expect("node is running").key_ids();
                 let is_ours = |id: &u8| classify(&bytes, *id) == Class::Ours;
-                let class = match own.iter().any(is_ours) {
-                    true => Class::Ours,
-                    false => classify(&bytes, own[0]),
+                let class = if own.iter().any(is_ours) {
+                    Class::Ours
+                } else {
+                    classify(&bytes, own[0])
                 };
                 match class {
                     Class::Ours => {
@@ -138,12 +139,12 @@ impl World {
                 }
             }
             Payload::Tunnel(packet) => {
-                if let Some(next_hop) = it.tunnel.forward(&packet, from, now) {
+                if let Some(next_hop) = machine.tunnel.forward(&packet, from, now) {
                     self.assert_relay_permitted(node, &packet);
                     return self.send(node, next_hop, Payload::Tunnel(packet));
                 }
-                let (changed, response) = it.tunnel.receive(&packet, from, now);
-                let run = it.run;
+                let (changed, response) = machine.tunnel.receive(&packet, from, now);
+                let run = machine.run;
                 if let Some(response) = response {
                     self.send(node, from, Payload::Tunnel(response));
                 }

@@ -202,8 +202,10 @@ impl Core {
             }
         }
         self.merge_statements();
-        for (content, outcome) in statements.iter().filter(|_| sync.flags & FLAG_REFUSED != 0) {
-            self.on_refused(content, *outcome);
+        if sync.flags & FLAG_REFUSED != 0 {
+            for (content, outcome) in &statements {
+                self.on_refused(content, *outcome);
+            }
         }
         let mut wants = Vec::new();
         let mut offers: Vec<(u8, u64)> = Vec::new();
@@ -274,7 +276,10 @@ impl Core {
         let items = &self.store.digest(flags & FLAG_LOG != 0).items;
         let batch = SyncBatch {
             own: Some(self.store.own().raw()),
-            key: (exchange.name.as_ref()).and_then(|name| self.key_for_peer(name)),
+            key: exchange
+                .name
+                .as_ref()
+                .and_then(|name| self.key_for_peer(name)),
             digest: digest.then(|| window(items, &mut self.rng)),
             objects: other_machine.map(Object::Record).into_iter().collect(),
             ..SyncBatch::default()

@@ -55,7 +55,9 @@ impl Applicants {
             ..applicant.clone()
         };
         let applicants = self.0.values().map(aged);
-        applicants.filter(|it| it.ago < APPLICANT_TIMEOUT).collect()
+        applicants
+            .filter(|applicant| applicant.ago < APPLICANT_TIMEOUT)
+            .collect()
     }
 }
 

@@ -66,10 +66,13 @@ impl Conflict {
             Conflict::Dispute { one, other } => diagnostic!(E_MESH_DISPUTE, master = one, other),
             Conflict::Overruled { name } => diagnostic!(W_MESH_OVERRULED, name),
             Conflict::Contested { name } => diagnostic!(W_MESH_CONTESTED, name),
-            Conflict::LegacyAccept { name, is_revoked } => match is_revoked {
-                true => diagnostic!(W_MESH_LEGACY_ACCEPT::revoked, name),
-                false => diagnostic!(W_MESH_LEGACY_ACCEPT::member, name),
-            },
+            Conflict::LegacyAccept { name, is_revoked } => {
+                if is_revoked {
+                    diagnostic!(W_MESH_LEGACY_ACCEPT::revoked, name)
+                } else {
+                    diagnostic!(W_MESH_LEGACY_ACCEPT::member, name)
+                }
+            }
             Conflict::Unconfirmed { count } => diagnostic!(W_MESH_UNCONFIRMED, count),
             Conflict::KeyExposed { name } => diagnostic!(W_MESH_KEY_EXPOSED, name),
             Conflict::KeyRetired => diagnostic!(W_MESH_KEY_RETIRED),

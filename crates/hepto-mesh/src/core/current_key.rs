@@ -40,15 +40,23 @@ impl Core {
         self.keys.history = history;
         let trust = self.store.trust();
         let in_file = self.overlay_key().clone();
-        let stored = self.keys.history.as_ref().map(|it| it.current.clone());
+        let stored = self
+            .keys
+            .history
+            .as_ref()
+            .map(|history| history.current.clone());
         if trust.is_superseded(&in_file) {
             let share = || self.key_of(trust.rotation()?);
-            if let Some(key) = stored.clone().filter(|it| *it != in_file).or_else(share) {
+            if let Some(key) = stored
+                .clone()
+                .filter(|stored| *stored != in_file)
+                .or_else(share)
+            {
                 self.keyring = Keyring::new(key.derive(&self.settings.cluster));
                 self.notice(Notice::RetiredKeyInFile);
                 self.outputs.push_back(Output::OverlayKeys);
             }
-        } else if stored.is_some_and(|it| it != in_file)
+        } else if stored.is_some_and(|stored| stored != in_file)
             && trust.rotation().is_some()
             && self.rotated_key().is_none()
         {
@@ -72,7 +80,7 @@ impl Core {
         let key = self.overlay_key();
         trust
             .rotation_to(key)
-            .filter(|it| trust.is_valid(it))
+            .filter(|rotation| trust.is_valid(rotation))
             .map(|_| key)
     }
 
@@ -81,7 +89,7 @@ impl Core {
         let trust = self.store.trust();
         let void = trust
             .rotation_to(self.overlay_key())
-            .filter(|it| !trust.is_valid(it));
+            .filter(|rotation| !trust.is_valid(rotation));
         let due = self.keys.leave_void_at.unwrap_or(now + BATCH_TIMEOUT);
         self.keys.leave_void_at = void.map(|_| due);
         let next = match (self.wanted_rotation(), void) {
@@ -107,7 +115,9 @@ impl Core {
     fn wanted_rotation(&self) -> Option<&Content> {
         let trust = self.store.trust();
         let key = self.overlay_key();
-        let rotation = trust.rotation().filter(|it| it.subject != key.digest())?;
+        let rotation = trust
+            .rotation()
+            .filter(|rotation| rotation.subject != key.digest())?;
         let is_void = self.keys.leave_void_at.is_some_and(|at| at <= self.now);
         (trust.is_superseded(key) || is_void).then_some(rotation)
     }
@@ -117,7 +127,7 @@ impl Core {
         let known = self
             .keyring
             .keys()
-            .find(|it| it.digest() == rotation.subject);
+            .find(|candidate| candidate.digest() == rotation.subject);
         let share = self.store.trust().share(&self.settings.node);
         known
             .cloned()
@@ -130,7 +140,7 @@ impl Core {
         self.keyring
             .keys()
             .skip(1)
-            .find(|it| replaced.contains(&it.short_digest()))
+            .find(|candidate| replaced.contains(&candidate.short_digest()))
             .cloned()
     }
 
@@ -167,7 +177,7 @@ impl Core {
             .keys
             .history
             .as_ref()
-            .is_some_and(|it| it.current == *current)
+            .is_some_and(|history| history.current == *current)
         {
             return;
         }
@@ -186,7 +196,7 @@ impl Core {
         let key = self.overlay_key();
         let history = self.keys.history.as_ref();
         self.store.trust().is_superseded(key)
-            || history.is_some_and(|it| it.retired.contains(&key.short_digest()))
+            || history.is_some_and(|history| history.retired.contains(&key.short_digest()))
     }
 
     /// The current key, sealed for this member, if it lacks the key and may have it.
@@ -197,14 +207,14 @@ impl Core {
             && record.merges()
             && !self.has_newest(record)
             && trust.may_receive_key(record.content());
-        let seal = || {
-            rotation::seal_for_peer(
-                self.overlay_key(),
-                &self.identity,
-                &record.content().wireguard,
-            )
-        };
-        is_due.then(seal)?
+        if !is_due {
+            return None;
+        }
+        rotation::seal_for_peer(
+            self.overlay_key(),
+            &self.identity,
+            &record.content().wireguard,
+        )
     }
 
     /// Accepts a key that a peer sent, if the latest rotation names it.

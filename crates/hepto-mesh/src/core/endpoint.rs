@@ -384,7 +384,8 @@ mod tests {
         let now = testing::now();
         let listed = |endpoints: &Endpoints, address: &str| {
             let own = endpoints.own(now);
-            own.iter().any(|it| it.address == socket(address))
+            own.iter()
+                .any(|endpoint| endpoint.address == socket(address))
         };
         endpoints.observe(&name("mars"), socket("30.0.0.1:4000"), now);
         assert!(endpoints.set_port(20000, now));

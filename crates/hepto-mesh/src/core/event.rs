@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use hepto_base::Timestamp;
 use zeroize::Zeroizing;
 
 use super::notice::Notice;
@@ -76,8 +77,8 @@ pub enum Input<'a> {
         from: SocketAddr,
         /// Local destination address.
         to: Option<IpAddr>,
-        /// Current Unix time in seconds, for checking the invitation's expiry.
-        clock: u64,
+        /// The wall-clock time, for checking the invitation's expiry.
+        clock: Timestamp,
     },
     /// A statement that was signed on this machine.
     Statement(&'a [u8]),
@@ -112,8 +113,8 @@ pub enum Update {
     Datastore {
         /// Membership and health of the local etcd.
         datastore: Datastore,
-        /// Unix time of the last etcd cluster reset; 0 if there was none.
-        reset_at: u64,
+        /// Time of the last etcd cluster reset; the epoch if there was none.
+        reset_at: Timestamp,
         /// A master's digest of its k3s server settings; empty on an agent.
         server_settings: Vec<u8>,
     },
@@ -276,8 +277,8 @@ pub struct Peer {
     pub mtu: u16,
     /// The peer's etcd state, if it is one of several masters.
     pub datastore: Datastore,
-    /// Unix time of the last etcd cluster reset; 0 if there was none.
-    pub reset_at: u64,
+    /// Time of the last etcd cluster reset; the epoch if there was none.
+    pub reset_at: Timestamp,
     /// A master's digest of its k3s server settings; empty if it publishes none.
     pub server_settings: Vec<u8>,
 }

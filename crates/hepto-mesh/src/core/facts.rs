@@ -33,7 +33,9 @@ impl Core {
             cluster: self.settings.cluster.clone(),
             sequence: trust.sequence(),
             nodes: records.map(node).collect(),
-            applicants: applicants.map(|it| (it.name, it.identity)).collect(),
+            applicants: applicants
+                .map(|applicant| (applicant.name, applicant.identity))
+                .collect(),
             overlay_keys: self.keyring.facts().collect(),
             log: Some(self.log_facts()),
         }
@@ -57,9 +59,11 @@ impl Core {
             invitations: trust.open_invitations().filter_map(invitation).collect(),
             unsigned,
             votes,
-            rotated_key: trust.rotation().map(|it| short_digest(&it.subject)),
+            rotated_key: trust
+                .rotation()
+                .map(|rotation| short_digest(&rotation.subject)),
             master_index: masters
-                .position(|it| *it == self.settings.node)
+                .position(|master| *master == self.settings.node)
                 .unwrap_or(0),
             ..LogFacts::default()
         };

@@ -75,8 +75,10 @@ impl SourcePort {
 
     /// Returns the time since which the node is connected on a fallback port that a probe chose.
     fn probed_fallback(&self) -> Option<Instant> {
+        if self.isolation.is_some() || self.fallback == self.relayed {
+            return None;
+        }
         self.fallback
-            .filter(|_| self.isolation.is_none() && self.fallback != self.relayed)
     }
 
     /// Returns the time of the next port change.
@@ -94,12 +96,14 @@ impl SourcePort {
         self.fallback = (!to_configured).then_some(now);
         if let Some(isolation) = &mut self.isolation {
             isolation.probes = isolation.probes.saturating_add((!to_configured).into());
-            isolation.next_change = now
-                + match to_configured {
-                    false => PROBE_DURATION,
-                    true if isolation.probes < FREQUENT_PROBES => PROBE_INTERVAL,
-                    true => PROBE_INTERVAL_LATER,
-                };
+            let delay = if !to_configured {
+                PROBE_DURATION
+            } else if isolation.probes < FREQUENT_PROBES {
+                PROBE_INTERVAL
+            } else {
+                PROBE_INTERVAL_LATER
+            };
+            isolation.next_change = now + delay;
         }
         Some(to_configured)
     }
@@ -135,10 +139,13 @@ impl Core {
     /// returns from a long fallback only while an anchor can report its new external port to peers
     /// whose routers block any other.
     pub(super) fn port_due(&self) -> Option<Instant> {
-        let due = self.source_port.due().filter(|_| !self.is_anchor());
-        due.filter(|_| {
-            self.source_port.isolation.is_some() || self.anchors.any_responsive(self.now)
-        })
+        let due = self.source_port.due()?;
+        if self.is_anchor() {
+            return None;
+        }
+        let may_change =
+            self.source_port.isolation.is_some() || self.anchors.any_responsive(self.now);
+        may_change.then_some(due)
     }
 
     /// Changes the port if that is due.

@@ -127,8 +127,8 @@ impl PeerState {
 
     /// Returns the time of the next initiation, if one is needed.
     pub fn handshake_due(&self, now: Instant) -> Option<Instant> {
-        self.initiate_at
-            .filter(|_| self.ready && self.needs_path(now))
+        let due = self.initiate_at?;
+        (self.ready && self.needs_path(now)).then_some(due)
     }
 
     /// Returns the address to initiate at if a handshake is due, and records the initiation.

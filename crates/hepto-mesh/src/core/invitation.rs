@@ -4,6 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
+use hepto_base::Timestamp;
 use rand_core::Rng;
 
 use super::peer_store_format::MIN_VALID_CLOCK;
@@ -21,7 +22,7 @@ impl Core {
         datagram: &[u8],
         from: SocketAddr,
         to: Option<IpAddr>,
-        clock: u64,
+        clock: Timestamp,
         now: Instant,
     ) {
         let from = canonical_socket(from);
@@ -126,7 +127,7 @@ impl Core {
         &mut self,
         invitation: &Statement,
         statement: &[u8],
-        clock: u64,
+        clock: Timestamp,
     ) -> Result<(), Option<Reason>> {
         let guest = Statement::open(statement, &self.settings.cluster).map_err(|_| None)?;
         let invited = invitation.content();

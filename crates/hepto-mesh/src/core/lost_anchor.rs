@@ -15,14 +15,19 @@ impl Core {
         let [master] = &self.settings.masters[..] else {
             return false;
         };
-        let record = (self.store.get(master)).map_or(self.store.own(), |entry| &entry.record);
+        let record = self
+            .store
+            .get(master)
+            .map_or(self.store.own(), |entry| &entry.record);
         generation::is_logical(record.content().restored())
     }
 
     /// Whether this node has peers after such a restore, and none of them is an anchor.
     pub(super) fn runs_without_anchor(&self, now: Instant) -> bool {
         let is_anchor = |state: &PeerState| {
-            (self.anchors.addresses()).any(|address| state.endpoint == Some(address))
+            self.anchors
+                .addresses()
+                .any(|address| state.endpoint == Some(address))
         };
         let mut live = self.membership.live(now).peekable();
         self.has_restored_master() && live.peek().is_some() && !live.any(is_anchor)
@@ -31,7 +36,9 @@ impl Core {
     /// Whether an unresponsive anchor was presumably the lost machine: no member has its addresses.
     pub(super) fn is_obsolete_anchor(&self, addresses: &[SocketAddr], now: Instant) -> bool {
         let has_address = |entry: &Entry| {
-            (addresses.iter()).any(|address| entry.record.content().has_endpoint(*address))
+            addresses
+                .iter()
+                .any(|address| entry.record.content().has_endpoint(*address))
         };
         self.has_restored_master()
             && self.membership.live(now).next().is_some()

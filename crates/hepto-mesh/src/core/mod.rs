@@ -62,7 +62,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hepto_base::TokenBucket;
+use hepto_base::{Timestamp, TokenBucket};
 use hepto_diagnostic::Code;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
@@ -129,8 +129,8 @@ pub struct Core {
     settled: bool,
     /// This node's etcd state, if it is one of several masters.
     datastore: Datastore,
-    /// Unix time of the last etcd cluster reset; 0 if there was none.
-    reset_at: u64,
+    /// Time of the last etcd cluster reset; the epoch if there was none.
+    reset_at: Timestamp,
     server_settings: Vec<u8>,
     store: PeerStore,
     /// Whether the store has changed since the peers were last reconciled with it.
@@ -191,7 +191,7 @@ impl Core {
             mtu: settings.mtu,
             identity: identity.public(),
             wireguard: identity.wireguard_public(),
-            tail: tail(settings.restored, 0),
+            tail: tail(settings.restored, Timestamp::EPOCH),
         };
         let own = Record::sign(content, &settings.cluster, &identity);
         let membership = Membership::new(&saved.members, &settings.prefixes);
@@ -215,7 +215,7 @@ impl Core {
             counter: 0,
             settled: saved.settled,
             datastore: Datastore::default(),
-            reset_at: 0,
+            reset_at: Timestamp::EPOCH,
             server_settings: Vec::new(),
             store: PeerStore::new(settings.prefixes.clone(), own, saved.members, trust, now),
             store_changed: true,
@@ -324,10 +324,12 @@ impl Core {
             log: self.store.trust().logged(),
             masters: self.store.trust().authorities().pins(),
             key_history: self.keys.history.clone(),
-            earlier_keys: (self.keyring.earlier(now))
+            earlier_keys: self
+                .keyring
+                .earlier(now)
                 .map(|(key, remaining)| EarlierKey { key, remaining })
                 .collect(),
-            written: 0,
+            written: Timestamp::EPOCH,
             own: Some(self.store.own().clone()),
             superseded_by: self.generation.superseded_by,
         }
@@ -448,7 +450,9 @@ impl Core {
 
     /// Whether one of the anchors is this node.
     fn is_anchor(&self) -> bool {
-        (self.anchors.addresses()).any(|address| self.is_own_endpoint(address))
+        self.anchors
+            .addresses()
+            .any(|address| self.is_own_endpoint(address))
     }
 
     /// Our WireGuard key.

@@ -37,8 +37,12 @@ impl Core {
         let open = |raw: &Vec<u8>| Statement::open(raw, &self.settings.cluster).ok();
         let opened: Vec<Statement> = statements.iter().filter_map(open).collect();
         let trust = self.store.trust();
-        let is_confirmation = |it: &&Statement| trust.is_valid(it.content()) && !trust.contains(it);
-        let decision = opened.last().filter(|it| !is_confirmation(it));
+        let is_confirmation = |statement: &&Statement| {
+            trust.is_valid(statement.content()) && !trust.contains(statement)
+        };
+        let decision = opened
+            .last()
+            .filter(|statement| !is_confirmation(statement));
         for raw in statements {
             self.offer_statement(raw, None);
         }
@@ -46,9 +50,10 @@ impl Core {
         self.merge_statements();
         self.handle(Input::Timeout, now);
         let trust = self.store.trust();
-        let is_applied = |it: &&Statement| {
-            let has_effect = Some(*it) != decision || trust.is_effective(it.content());
-            trust.contains(it) && trust.is_valid(it.content()) && has_effect
+        let is_applied = |statement: &&Statement| {
+            let has_effect =
+                Some(*statement) != decision || trust.is_effective(statement.content());
+            trust.contains(statement) && trust.is_valid(statement.content()) && has_effect
         };
         opened.iter().filter(is_applied).count()
     }
@@ -67,7 +72,8 @@ impl Core {
         let content = statement.content().clone();
         let voucher = voucher.and_then(|name| self.store.get(name));
         let is_vouched = self.is_operator()
-            && voucher.is_some_and(|it| it.record.content().identity != *statement.signer());
+            && voucher
+                .is_some_and(|voucher| voucher.record.content().identity != *statement.signer());
         let outcome = self.store.offer_statement(statement, is_vouched);
         self.counters.statements_refused += u64::from(outcome == StatementOutcome::Refused);
         Some((content, outcome))
@@ -107,8 +113,9 @@ impl Core {
     /// Merges the stored log at the start, without reporting old decisions as new.
     pub(super) fn resume_statements(&mut self) {
         let holders = self.store.trust().view().holders.iter();
-        self.enforced.holders =
-            (holders.map(|(name, (holder, _))| (name.clone(), *holder))).collect();
+        self.enforced.holders = holders
+            .map(|(name, (holder, _))| (name.clone(), *holder))
+            .collect();
         self.merge_statements();
     }
 
@@ -120,14 +127,18 @@ impl Core {
         }
         let trust = self.store.trust();
         let records = self.store.entries().map(|entry| &entry.record);
-        let unaccepted = records.filter(|it| trust.check_member(it.content(), false).is_err());
-        let names: Vec<NodeName> = unaccepted.map(|it| it.name().clone()).collect();
+        let unaccepted =
+            records.filter(|record| trust.check_member(record.content(), false).is_err());
+        let names: Vec<NodeName> = unaccepted.map(|record| record.name().clone()).collect();
         let due = self
             .enforced
             .drop_unaccepted_at
             .unwrap_or(now + BATCH_TIMEOUT);
-        self.enforced.drop_unaccepted_at = Some(due).filter(|due| !names.is_empty() && now < *due);
-        for name in names.iter().filter(|_| due <= now) {
+        self.enforced.drop_unaccepted_at = (!names.is_empty() && now < due).then_some(due);
+        if now < due {
+            return;
+        }
+        for name in &names {
             self.store.remove(name);
             self.store_changed = true;
         }
@@ -206,8 +217,8 @@ impl Core {
         let live = self
             .membership
             .live(now)
-            .filter_map(|it| self.store.get(&it.peer.name));
-        let disagreeing = live.filter(|it| it.record.merges() && !self.agrees(it));
+            .filter_map(|state| self.store.get(&state.peer.name));
+        let disagreeing = live.filter(|entry| entry.record.merges() && !self.agrees(entry));
         let since = |entry: &Entry| {
             let name = entry.record.name();
             (
@@ -223,19 +234,25 @@ impl Core {
         let records = self.store.entries().map(|entry| &entry.record);
         let members = records
             .chain([self.store.own()])
-            .map(|it| it.content().identity);
+            .map(|record| record.content().identity);
         let mut conflicts = self.store.trust().conflicts(&members.collect());
-        conflicts.extend(self.uses_retired_key().then_some(Conflict::KeyRetired));
+        if self.uses_retired_key() {
+            conflicts.push(Conflict::KeyRetired);
+        }
         let disagreeing = self.enforced.disagreeing.iter();
         let lasting = disagreeing.filter(|(_, since)| now >= **since + DISAGREEMENT_TIMEOUT);
-        let names = Vec::from_iter(lasting.map(|(name, _)| name.as_str())).join(", ");
-        conflicts.extend((!names.is_empty()).then_some(Conflict::Disagreement { names }));
+        let names: Vec<_> = lasting.map(|(name, _)| name.as_str()).collect();
+        if !names.is_empty() {
+            conflicts.push(Conflict::Disagreement {
+                names: names.join(", "),
+            });
+        }
         conflicts
     }
 
     /// Whether the statement with these bytes is in the log.
     pub fn has_statement(&self, raw: &[u8]) -> bool {
         let statement = Statement::open(raw, &self.settings.cluster);
-        statement.is_ok_and(|it| self.store.trust().contains(&it))
+        statement.is_ok_and(|statement| self.store.trust().contains(&statement))
     }
 }

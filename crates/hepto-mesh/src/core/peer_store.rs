@@ -55,14 +55,17 @@ pub(super) enum RecordOutcome {
 
 /// Returns the endpoints in `before` whose address is missing from `after`.
 fn removed_endpoints(before: &Content, after: &Content) -> Vec<Endpoint> {
-    let is_kept = |it: &&Endpoint| {
+    let is_kept = |endpoint: &&Endpoint| {
         after
             .endpoints
             .iter()
-            .any(|other| other.address == it.address)
+            .any(|other| other.address == endpoint.address)
     };
     let endpoints = before.endpoints.iter();
-    endpoints.filter(|it| !is_kept(it)).copied().collect()
+    endpoints
+        .filter(|endpoint| !is_kept(endpoint))
+        .copied()
+        .collect()
 }
 
 /// Hash of a name in digests.
@@ -331,9 +334,10 @@ impl PeerStore {
             // A node that was restored from a backup still relays this name's former identity.
             let is_former = self.trust.check_member(record.content(), true).is_err();
             let name = own.name.clone();
-            return Err(match is_former {
-                true => Refusal::Forgotten { name },
-                false => Refusal::NameTaken { presented },
+            return Err(if is_former {
+                Refusal::Forgotten { name }
+            } else {
+                Refusal::NameTaken { presented }
             });
         }
         if restored > self.own.content().restored() {
@@ -374,7 +378,7 @@ impl PeerStore {
             }
             has_changed = true;
             let trust = &self.trust;
-            (self.entries).retain(|_, entry| {
+            self.entries.retain(|_, entry| {
                 trust
                     .check_member(entry.record.content(), entry.confirmed)
                     .is_ok()

@@ -20,7 +20,7 @@
 use std::time::Duration;
 
 use blake2::{Blake2s256, Digest};
-use hepto_base::ByteReader;
+use hepto_base::{ByteReader, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 
 use crate::key_derivation::OverlayKey;
@@ -39,8 +39,8 @@ const KEY_HISTORY: u8 = 252;
 const OWN_RECORD: u8 = 251;
 /// The limit of older releases: four kinds for each of 256 names, a lock and a rotation.
 const MAX_PLAIN_STATEMENTS: usize = 1026;
-/// Unix time of 2020-01-01. A clock before that was never set.
-pub(super) const MIN_VALID_CLOCK: u64 = 1_577_836_800;
+/// 2020-01-01. A clock before that was never set.
+pub(super) const MIN_VALID_CLOCK: Timestamp = Timestamp(1_577_836_800);
 
 /// The peer store file is corrupt or has an unknown format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,8 +78,8 @@ pub struct Saved {
     pub key_history: Option<KeyHistory>,
     /// Replaced overlay keys that still admit known members.
     pub earlier_keys: Vec<EarlierKey>,
-    /// Unix time of the write by the machine's clock; 0 if unknown.
-    pub written: u64,
+    /// Time of the write by the machine's clock; the epoch if unknown.
+    pub written: Timestamp,
     /// This node's own record, which earlier releases do not store.
     pub own: Option<Record>,
     /// The generation for which this machine has stopped, or 0.
@@ -169,9 +169,9 @@ pub struct SavedMember {
 impl Saved {
     /// Adds this node's downtime, measured by the wall clock, to each member's unreachable time.
     /// That value is only displayed, because the clock may be wrong.
-    pub fn resume(&mut self, now: u64) {
+    pub fn resume(&mut self, now: Timestamp) {
         if self.written >= MIN_VALID_CLOCK {
-            let downtime = Duration::from_secs(now.saturating_sub(self.written));
+            let downtime = now.duration_since(self.written);
             let members = self.members.iter_mut();
             members.for_each(|member| member.unreachable += downtime);
         }
@@ -188,15 +188,19 @@ impl Saved {
             out.extend_from_slice(&count(member.record.raw().len()));
             out.extend_from_slice(member.record.raw());
         }
-        let times = (self.written > 0).then(|| self.times());
-        let logged =
-            |it: &LoggedStatement| [&[LOGGED, it.is_claim.into()], it.statement.raw()].concat();
+        let times = (self.written > Timestamp::EPOCH).then(|| self.times());
+        let logged = |entry: &LoggedStatement| {
+            [&[LOGGED, entry.is_claim.into()], entry.statement.raw()].concat()
+        };
         let master = |(name, identity): &(NodeName, [u8; 32])| {
             [&[MASTER][..], identity, name.as_str().as_bytes()].concat()
         };
         let superseded_by = self.superseded_by.to_be_bytes();
         let own = |record: &Record| [&[OWN_RECORD][..], &superseded_by, record.raw()].concat();
-        let extensions: Vec<Vec<u8>> = (self.earlier_keys.iter().map(EarlierKey::encode))
+        let extensions: Vec<Vec<u8>> = self
+            .earlier_keys
+            .iter()
+            .map(EarlierKey::encode)
             .chain(self.log.iter().map(logged))
             .chain(self.masters.iter().map(master))
             .chain(self.key_history.iter().map(KeyHistory::encode))
@@ -221,7 +225,7 @@ impl Saved {
 
     fn times(&self) -> Vec<u8> {
         let mut out = vec![TIMES];
-        out.extend_from_slice(&self.written.to_be_bytes());
+        out.extend_from_slice(&self.written.0.to_be_bytes());
         for member in &self.members {
             out.extend_from_slice(&seconds(member.unreachable));
         }
@@ -287,7 +291,7 @@ impl Saved {
 
     fn set_times(&mut self, times: &[u8]) -> Option<()> {
         let (written, times) = times.split_first_chunk()?;
-        self.written = u64::from_be_bytes(*written);
+        self.written = Timestamp(u64::from_be_bytes(*written));
         let (times, _) = times.as_chunks();
         // If a member was skipped, the times can no longer be matched by position.
         if times.len() == self.members.len() {
@@ -396,19 +400,22 @@ mod tests {
                 .map(|member| (member.idle.as_secs(), member.unreachable.as_secs()))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(times(MIN_VALID_CLOCK, MIN_VALID_CLOCK + 10), [(77, 98); 2]);
         assert_eq!(
-            times(MIN_VALID_CLOCK, MIN_VALID_CLOCK - 10),
+            times(MIN_VALID_CLOCK, MIN_VALID_CLOCK + Duration::from_secs(10)),
+            [(77, 98); 2]
+        );
+        assert_eq!(
+            times(MIN_VALID_CLOCK, MIN_VALID_CLOCK - Duration::from_secs(10)),
             [(77, 88); 2],
             "the clock went backwards"
         );
         assert_eq!(
-            times(5, MIN_VALID_CLOCK),
+            times(Timestamp(5), MIN_VALID_CLOCK),
             [(77, 88); 2],
             "the clock was not set"
         );
         assert_eq!(
-            times(0, MIN_VALID_CLOCK),
+            times(Timestamp::EPOCH, MIN_VALID_CLOCK),
             [(77, 77); 2],
             "written by an older release"
         );

@@ -107,9 +107,11 @@ impl Core {
             boot: header.boot,
             counter: header.counter,
             hash: hello.hash,
-            log_hash: after_record
-                .copied()
-                .filter(|_| hello.flags & FLAG_LOG != 0),
+            log_hash: if hello.flags & FLAG_LOG != 0 {
+                after_record.copied()
+            } else {
+                None
+            },
         };
         let outcome = match self.check_key(&record) {
             Ok(()) => self.offer_record(record, now),
@@ -157,7 +159,10 @@ impl Core {
         to: Option<IpAddr>,
         now: Instant,
     ) -> bool {
-        match (self.admission).check(from, header.boot, header.counter, &header.token, now) {
+        match self
+            .admission
+            .check(from, header.boot, header.counter, &header.token, now)
+        {
             Verdict::Pass => return true,
             Verdict::Token(token) => {
                 self.counters.bad_token += u64::from(header.token != crate::seal::token::NONE);

@@ -16,12 +16,11 @@ impl Core {
         now: Instant,
     ) -> Result<RecordOutcome, Refusal> {
         let public_key = offered.content().wireguard;
-        let outcome = match self.is_new_with_old_key(offered.content()) {
-            false => self.store.offer(offered, now),
-            true => {
-                let name = offered.content().name.clone();
-                Err(Refusal::EarlierKey { name })
-            }
+        let outcome = if self.is_new_with_old_key(offered.content()) {
+            let name = offered.content().name.clone();
+            Err(Refusal::EarlierKey { name })
+        } else {
+            self.store.offer(offered, now)
         };
         match &outcome {
             Ok(RecordOutcome::Known) => {}
@@ -53,9 +52,9 @@ impl Core {
             return;
         };
         let was_removed = |own: bool| {
-            let of_kind = |it: &&Endpoint| (it.kind != EndpointKind::Observed) == own;
+            let of_kind = |endpoint: &&Endpoint| (endpoint.kind != EndpointKind::Observed) == own;
             let mut removed = removed.iter().filter(of_kind);
-            removed.any(|it| state.endpoint == Some(it.address))
+            removed.any(|endpoint| state.endpoint == Some(endpoint.address))
         };
         // Either side may be behind a NAT that drops unsolicited packets, so we must send too.
         if was_removed(true) {
@@ -122,7 +121,9 @@ impl Core {
         self.compare_addressing();
         self.avoid_collision();
         let master = self.settings.first_master();
-        let changes = (self.membership).reconcile(&self.store, master, &self.keyring, now);
+        let changes = self
+            .membership
+            .reconcile(&self.store, master, &self.keyring, now);
         self.outputs.extend(changes);
         self.outputs.push_back(Output::Roster);
         self.schedule.save_soon(now);

@@ -37,8 +37,9 @@ impl PeerState {
 
     /// Returns the time for which the peer has been relayed.
     pub fn relayed_for(&self, now: Instant) -> Option<Duration> {
-        let since = self.relayed.since.filter(|_| self.relay().is_some())?;
-        Some(now.saturating_duration_since(since))
+        let since = self.relayed.since?;
+        let is_relayed = self.relay().is_some();
+        is_relayed.then(|| now.saturating_duration_since(since))
     }
 
     /// Resets the backoff for a member that has reconnected, so that it gets a new request.
@@ -215,7 +216,8 @@ impl Core {
     ) {
         let pending = self.pending_hellos.take(echo, from, now);
         let relay = self.peer_at(from, header.boot, now);
-        let Some((public_key, relay)) = pending.and_then(|it| it.relay_to).zip(relay) else {
+        let Some((public_key, relay)) = pending.and_then(|pending| pending.relay_to).zip(relay)
+        else {
             self.counters.unsolicited += 1;
             return;
         };
@@ -302,7 +304,10 @@ impl Core {
     /// known.
     pub(super) fn detect_relays(&mut self, now: Instant) {
         let undetected = self.membership.live(now).filter_map(|state| {
-            let address = state.endpoint.filter(|_| state.relay().is_none())?;
+            if state.relay().is_some() {
+                return None;
+            }
+            let address = state.endpoint?;
             let relay = self.relay_at(address, &state.peer.name)?;
             Some((state.peer.public_key, relay, address))
         });

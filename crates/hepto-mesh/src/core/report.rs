@@ -193,7 +193,12 @@ impl Core {
             ),
             observed: self.endpoints.observed(now),
             symmetric_nat: self.endpoints.symmetric_nat(now).is_some(),
-            holders: (self.store.trust().view().holders.iter())
+            holders: self
+                .store
+                .trust()
+                .view()
+                .holders
+                .iter()
                 .map(|(name, (holder, _))| (name.clone(), *holder))
                 .collect(),
             conflicts: self.conflicts(now),

@@ -43,7 +43,7 @@ impl Core {
             };
             let unkeyed = self.store.entries().map(|entry| &entry.record);
             let unkeyed = unkeyed.filter(|record| is_unkeyed(record));
-            let unkeyed: Vec<NodeName> = unkeyed.map(|it| it.name().clone()).collect();
+            let unkeyed: Vec<NodeName> = unkeyed.map(|record| record.name().clone()).collect();
             self.store_changed |= !unkeyed.is_empty();
             unkeyed.iter().for_each(|name| self.store.remove(name));
         }
@@ -54,10 +54,13 @@ impl Core {
         let has_newest = |name| {
             self.store
                 .get(name)
-                .is_some_and(|it| self.has_newest(&it.record))
+                .is_some_and(|entry| self.has_newest(&entry.record))
         };
         let all_have_key = self.keyring.gossip_uses_previous_key()
-            && (self.membership.live(now)).all(|state| has_newest(&state.peer.name));
+            && self
+                .membership
+                .live(now)
+                .all(|state| has_newest(&state.peer.name));
         if self.keyring.promote_gossip_key(all_have_key, now) || expired {
             self.keys_changed(now);
         }
@@ -100,7 +103,9 @@ impl Core {
                     .keyring
                     .ids()
                     .find(|id| *id == content.key_ids[1] && *id != ids[0]);
-                ids.extend(previous.filter(|_| may_collide));
+                if may_collide {
+                    ids.extend(previous);
+                }
                 ids
             }
             None => self.keyring.ids().collect(),
@@ -142,7 +147,7 @@ impl Core {
     fn is_known(&self, content: &Content) -> bool {
         let entry = self.store.get(&content.name);
         entry.is_some_and(|entry| entry.is_confirmed())
-            || (self.store.trust()).accepts(&content.name, &content.identity)
+            || self.store.trust().accepts(&content.name, &content.identity)
     }
 
     /// Whether a record is of a new node that lacks the current key. Such a record is refused.
@@ -160,8 +165,11 @@ impl Core {
         let members = self.store.entries().filter(|entry| entry.is_confirmed());
         let lacking = members.map(|entry| &entry.record);
         let lacking: Vec<&Record> = lacking.filter(|record| !self.has_newest(record)).collect();
-        let names = |records: &[&Record]| records.iter().map(|it| it.name().clone()).collect();
-        let outdated: Vec<&Record> = (lacking.iter().copied())
+        let names =
+            |records: &[&Record]| records.iter().map(|record| record.name().clone()).collect();
+        let outdated: Vec<&Record> = lacking
+            .iter()
+            .copied()
             .filter(|record| !record.supports_rotation())
             .collect();
         Some(Rotation {

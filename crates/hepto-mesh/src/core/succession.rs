@@ -97,7 +97,11 @@ fn merge(mut saved: Saved, agent: Saved, master: &NodeName) -> Saved {
     saved.members.retain(is_member);
     for member in agent.members.into_iter().chain(own).filter(is_member) {
         let content = member.record.content();
-        match (saved.members.iter_mut()).find(|known| *known.record.name() == content.name) {
+        match saved
+            .members
+            .iter_mut()
+            .find(|known| *known.record.name() == content.name)
+        {
             _ if content.name == *master => saved.starts = saved.starts.max(content.sequence.start),
             None => saved.members.push(member),
             Some(known) if known.record.content().identity != content.identity => {}

@@ -159,7 +159,10 @@ impl Core {
         let schedule = &self.schedule;
         let mut next = schedule.save_at;
         next = self.keys_due().map_or(next, |due| next.min(due));
-        next = (self.enforced.drop_unaccepted_at).map_or(next, |due| next.min(due));
+        next = self
+            .enforced
+            .drop_unaccepted_at
+            .map_or(next, |due| next.min(due));
         next = self.generation.stop_at.map_or(next, |due| next.min(due));
         if self.anchors.need_resolver() {
             next = next.min(self.resolve_at(self.now));
@@ -167,14 +170,16 @@ impl Core {
         if self.endpoints.is_up() {
             next = next.min(schedule.anchors_at).min(schedule.sync_at);
             next = self.port_due().map_or(next, |due| next.min(due));
-            next = schedule
-                .anchors_unanswered_since
-                .filter(|_| !schedule.anchors_reported)
-                .map_or(next, |at| next.min(at + ANCHOR_TIMEOUT));
-            next = schedule
-                .has_peers_since
-                .filter(|_| !self.settled)
-                .map_or(next, |at| next.min(at + SETTLE_AFTER));
+            if !schedule.anchors_reported
+                && let Some(since) = schedule.anchors_unanswered_since
+            {
+                next = next.min(since + ANCHOR_TIMEOUT);
+            }
+            if !self.settled
+                && let Some(since) = schedule.has_peers_since
+            {
+                next = next.min(since + SETTLE_AFTER);
+            }
         }
         for state in self.membership.peers.values() {
             if let Some(due) = state.handshake_due(self.now) {
@@ -282,10 +287,13 @@ impl Core {
         if had_peers != has_peers && (!has_peers || self.source_port.may_return_early(now)) {
             self.schedule.contact_all = true;
         }
-        let since = self.schedule.has_peers_since.filter(|_| has_peers);
-        self.schedule.has_peers_since = has_peers.then(|| since.unwrap_or(now));
-        if since.is_some_and(|since| now.saturating_duration_since(since) >= SETTLE_AFTER) {
-            self.settle(now);
+        if has_peers {
+            let since = *self.schedule.has_peers_since.get_or_insert(now);
+            if now.saturating_duration_since(since) >= SETTLE_AFTER {
+                self.settle(now);
+            }
+        } else {
+            self.schedule.has_peers_since = None;
         }
     }
 
@@ -309,7 +317,7 @@ impl Core {
             self.schedule.tick_budget = MAX_PEERS_PER_TICK;
         }
         let anchors: Vec<SocketAddr> = self.anchors.addresses().collect();
-        let is_anchor = |state| anchors.iter().any(|it| self.publishes(state, *it));
+        let is_anchor = |state| anchors.iter().any(|anchor| self.publishes(state, *anchor));
         let lost = self
             .membership
             .peers
@@ -403,19 +411,23 @@ impl Core {
             .filter_map(|state| state.endpoint)
             .collect();
         let has_updates = std::mem::take(&mut self.schedule.has_updates);
-        let stable_syncs = match !has_updates && self.is_stable(now) {
-            true => self.schedule.stable_syncs.wrapping_add(1),
-            false => 0,
+        let stable_syncs = if !has_updates && self.is_stable(now) {
+            self.schedule.stable_syncs.wrapping_add(1)
+        } else {
+            0
         };
         self.schedule.stable_syncs = stable_syncs;
         let is_skipped = !stable_syncs
             .saturating_sub(STABLE_AFTER_SYNCS)
             .is_multiple_of(STABLE_SYNC_DIVISOR);
-        let members = match std::mem::take(&mut self.schedule.broadcast) {
-            true => live.len(),
-            false if has_updates => UPDATE_FANOUT,
-            false if is_skipped => 0,
-            false => 1,
+        let members = if std::mem::take(&mut self.schedule.broadcast) {
+            live.len()
+        } else if has_updates {
+            UPDATE_FANOUT
+        } else if is_skipped {
+            0
+        } else {
+            1
         };
         for _ in 0..members.min(live.len()) {
             let at = self.rng.next_u32() as usize % live.len();

@@ -74,8 +74,10 @@ impl Trust {
         latest.sort_by_key(|statement| statement.content().kind != Invite);
         let logged = logged
             .into_iter()
-            .map(|it| (it.statement, Some(it.is_claim)));
-        for (statement, is_claim) in logged.chain(latest.into_iter().map(|it| (it, None))) {
+            .map(|entry| (entry.statement, Some(entry.is_claim)));
+        for (statement, is_claim) in
+            logged.chain(latest.into_iter().map(|statement| (statement, None)))
+        {
             let invitation = || log.invitation_of(statement.signer(), statement.content());
             let is_claim = is_claim.unwrap_or_else(|| invitation().is_some());
             if !log.contains(&statement) {
@@ -103,12 +105,17 @@ impl Trust {
             && self.authorities.was_master(signer)
             && !self.view.revoked.contains_key(signer)
             && !self.authorities.contains(&content.subject);
-        let role = match self.log.contains(&statement) {
-            true => return StatementOutcome::Known,
-            false if self.authorities.contains(signer) => Role::Current,
-            false if self.log.invitation_of(signer, content).is_some() => Role::Guest,
-            false if is_missed => Role::Former,
-            false => return StatementOutcome::Refused,
+        if self.log.contains(&statement) {
+            return StatementOutcome::Known;
+        }
+        let role = if self.authorities.contains(signer) {
+            Role::Current
+        } else if self.log.invitation_of(signer, content).is_some() {
+            Role::Guest
+        } else if is_missed {
+            Role::Former
+        } else {
+            return StatementOutcome::Refused;
         };
         if content.kind == Keys && self.is_obsolete_share(content) {
             return StatementOutcome::Known;
@@ -128,9 +135,10 @@ impl Trust {
         // A revoked master keeps its place in the vote, or the result would depend on arrival
         // order.
         let keeps = |name: &NodeName, pin: &Key| match view.revoked.get(pin) {
-            Some(ids) => {
-                (ids.iter().filter_map(|id| log.get(Revoke, id))).any(|it| !it.is_legacy())
-            }
+            Some(ids) => ids
+                .iter()
+                .filter_map(|id| log.get(Revoke, id))
+                .any(|revocation| !revocation.is_legacy()),
             None => view
                 .holder(name)
                 .is_none_or(|holder| holder == Holder::Accepted(*pin)),
@@ -145,7 +153,7 @@ impl Trust {
         let shares = self
             .log
             .of_kind(Keys)
-            .filter(|it| self.is_obsolete_share(&it.content));
+            .filter(|share| self.is_obsolete_share(&share.content));
         let obsolete: Vec<DecisionId> = shares.map(|share| share.id).collect();
         obsolete.iter().for_each(|id| self.log.remove_share(id));
         self.latest = latest::slots(&self.log, &self.view);
@@ -155,8 +163,9 @@ impl Trust {
 
     /// Whether the share is of a retired key, and its node has a later one.
     fn is_obsolete_share(&self, share: &Content) -> bool {
-        let is_later =
-            |it: &Decision| it.content.name == share.name && it.content.sequence > share.sequence;
+        let is_later = |other: &Decision| {
+            other.content.name == share.name && other.content.sequence > share.sequence
+        };
         self.view
             .retired_keys
             .contains(&short_digest(&share.subject))
@@ -185,7 +194,16 @@ impl Trust {
         let is_revocation = decision.content.kind == Revoke;
         match role {
             Role::Current if !self.view.excluded.contains(signer) => true,
-            Role::Current if self.view.disputes.iter().flatten().any(|it| it == signer) => true,
+            Role::Current
+                if self
+                    .view
+                    .disputes
+                    .iter()
+                    .flatten()
+                    .any(|party| party == signer) =>
+            {
+                true
+            }
             Role::Current => {
                 is_revocation
                     && (is_unconfirmed() || self.authorities.contains(&decision.content.subject))
@@ -193,7 +211,8 @@ impl Trust {
             Role::Former => is_revocation && is_unconfirmed() && self.view.is_in_force(decision),
             Role::Guest => {
                 let invitation = self.invitation_behind(decision);
-                is_unconfirmed() && invitation.is_some_and(|it| self.view.valid.contains(&it.id))
+                is_unconfirmed()
+                    && invitation.is_some_and(|invitation| self.view.valid.contains(&invitation.id))
             }
         }
     }
@@ -217,7 +236,10 @@ impl Trust {
 
     /// The whole log, for the peer store.
     pub fn logged(&self) -> Vec<LoggedStatement> {
-        let signatures = self.log.decisions().flat_map(|it| it.signatures.values());
+        let signatures = self
+            .log
+            .decisions()
+            .flat_map(|decision| decision.signatures.values());
         let logged = signatures.map(|signature| LoggedStatement {
             statement: signature.statement.clone(),
             is_claim: signature.role == Role::Guest,
@@ -281,7 +303,7 @@ impl Trust {
                 last_record,
                 identity: forgotten,
             }) if last_record >= record.sequence.into()
-                && forgotten.is_none_or(|it| it == short_digest(&identity)) =>
+                && forgotten.is_none_or(|digest| digest == short_digest(&identity)) =>
             {
                 Err(Refusal::Forgotten { name: name() })
             }
@@ -307,30 +329,40 @@ impl Trust {
             Revoke => self.is_revoked(&content.subject),
             Lock => self.is_closed() == (content.subject == CLOSED),
             Rotate => self.rotation() == Some(content),
-            Invite => (self.latest(Invite, content.name.as_ref()))
-                .is_some_and(|it| it.content() == content),
+            Invite => self
+                .latest(Invite, content.name.as_ref())
+                .is_some_and(|statement| statement.content() == content),
             Keys => self.is_valid(content),
         }
     }
 
     /// The highest sequence in the log.
     pub fn sequence(&self) -> u64 {
-        let sequences = self.log.decisions().map(|it| it.content.sequence);
-        sequences.filter(|it| *it < MAX_SEQUENCE).max().unwrap_or(0)
+        let sequences = self
+            .log
+            .decisions()
+            .map(|decision| decision.content.sequence);
+        sequences
+            .filter(|sequence| *sequence < MAX_SEQUENCE)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Every revocation in the log, void and lifted ones too.
     pub fn revocations(&self) -> Vec<Revocation> {
-        let revocation = |it: &Decision| {
+        let revocation = |decision: &Decision| {
             Some(Revocation {
-                id: it.id,
-                name: it.content.name.clone()?,
-                identity: it.content.subject,
-                is_in_force: self.view.is_in_force(it),
-                is_lifted: self.view.lifted.contains(&it.id),
-                is_disputed: (self.view.disputes.iter())
-                    .any(|pair| pair.contains(&it.content.subject)),
-                is_of_master: self.authorities.contains(&it.content.subject),
+                id: decision.id,
+                name: decision.content.name.clone()?,
+                identity: decision.content.subject,
+                is_in_force: self.view.is_in_force(decision),
+                is_lifted: self.view.lifted.contains(&decision.id),
+                is_disputed: self
+                    .view
+                    .disputes
+                    .iter()
+                    .any(|pair| pair.contains(&decision.content.subject)),
+                is_of_master: self.authorities.contains(&decision.content.subject),
             })
         };
         self.log.of_kind(Revoke).filter_map(revocation).collect()
@@ -368,15 +400,18 @@ impl Trust {
         let rotations = self
             .log
             .of_kind(Rotate)
-            .filter(|it| it.content.subject == digest);
-        let rotation = rotations.max_by_key(|it| self.view.valid.contains(&it.id))?;
+            .filter(|rotation| rotation.content.subject == digest);
+        let rotation = rotations.max_by_key(|rotation| self.view.valid.contains(&rotation.id))?;
         Some(&rotation.content)
     }
 
     /// Whether a valid rotation replaced this key, or won against the one that made it.
     pub fn is_superseded(&self, key: &OverlayKey) -> bool {
         let has_lost = |own: &Content| {
-            self.is_valid(own) && self.rotation().is_some_and(|it| it.subject != own.subject)
+            self.is_valid(own)
+                && self
+                    .rotation()
+                    .is_some_and(|rotation| rotation.subject != own.subject)
         };
         self.view.retired_keys.contains(&key.short_digest())
             || self.rotation_to(key).is_some_and(has_lost)
@@ -385,8 +420,8 @@ impl Trust {
     /// The share of the current key for this name.
     pub fn share(&self, name: &NodeName) -> Option<&Content> {
         let rotation = self.rotation()?;
-        let mut shares = self.view.valid(&self.log, Keys).map(|it| &it.content);
-        shares.find(|it| it.name.as_ref() == Some(name) && it.subject == rotation.subject)
+        let mut shares = self.view.valid(&self.log, Keys).map(|share| &share.content);
+        shares.find(|share| share.name.as_ref() == Some(name) && share.subject == rotation.subject)
     }
 
     /// Whether a member may be sent the current key by a peer.
@@ -403,7 +438,7 @@ impl Trust {
         let earlier = self
             .log
             .of_kind(Revoke)
-            .filter(|it| it.content.sequence < rotation.sequence);
+            .filter(|decision| decision.content.sequence < rotation.sequence);
         let known = rotation.tail().revocations.map(usize::from);
         self.accepts(&record.name, &record.identity)
             && (accepted_at >> 8 >= rotation.clock()

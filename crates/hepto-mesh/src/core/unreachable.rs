@@ -168,7 +168,8 @@ impl Core {
     /// records.
     fn egress_targets(&self) -> Vec<SocketAddr> {
         let records = self.store.entries().map(|entry| entry.record.content());
-        let published = records.flat_map(|content| content.endpoints.iter().map(|it| it.address));
+        let published =
+            records.flat_map(|content| content.endpoints.iter().map(|endpoint| endpoint.address));
         let mut targets: Vec<SocketAddr> = Vec::new();
         for address in self.anchors.addresses().chain(published) {
             let is_other = self.endpoints.is_reachable(address) && !self.is_own_endpoint(address);

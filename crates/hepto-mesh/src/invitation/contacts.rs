@@ -37,7 +37,7 @@ impl Contact {
     /// Connects, or reconnects if the kernel now picks another source address. A connected socket
     /// keeps its source, which is the wrong one while the uplink's IPv6 address is tentative.
     fn refresh_socket(&mut self) {
-        let source = |socket: &UdpSocket| socket.local_addr().ok().map(|it| it.ip());
+        let source = |socket: &UdpSocket| socket.local_addr().ok().map(|address| address.ip());
         if self.outcome != ContactOutcome::Responded
             && let Ok(socket) = connect(self.address)
             && self.socket.as_ref().map(source) != Some(source(&socket))
@@ -139,6 +139,8 @@ impl Contacts {
 
     pub fn into_outcomes(self) -> Vec<(SocketAddr, ContactOutcome)> {
         let contacts = self.0.into_iter();
-        contacts.map(|it| (it.address, it.outcome)).collect()
+        contacts
+            .map(|contact| (contact.address, contact.outcome))
+            .collect()
     }
 }

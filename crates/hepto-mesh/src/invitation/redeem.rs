@@ -217,7 +217,10 @@ impl<'a> Guest<'a> {
             && content.kind == StatementKind::Invite
             && content.name.as_ref() == Some(self.params.node)
             && content.subject == self.one_time.public();
-        let sealed = content.tail().keys.filter(|_| is_match)?;
+        if !is_match {
+            return None;
+        }
+        let sealed = content.tail().keys?;
         Keys::open(
             &sealed,
             &self.params.secret.seal(self.params.cluster),

@@ -162,10 +162,10 @@ impl<'a> Message<'a> {
 
 /// Returns the invitation ID from a datagram's header.
 pub fn invitation_id(datagram: &[u8]) -> Option<[u8; 8]> {
-    let rest = datagram.strip_prefix(&MAGIC)?;
-    rest.first_chunk()
-        .copied()
-        .filter(|_| datagram.len() >= MIN_LENGTH)
+    if datagram.len() < MIN_LENGTH {
+        return None;
+    }
+    datagram.strip_prefix(&MAGIC)?.first_chunk().copied()
 }
 
 /// Derives an invitation's wire ID from its one-time public key.

@@ -204,6 +204,7 @@ fn datastore_state_coexists_with_other_flags() {
 #[test]
 fn tail_timestamps_are_read_by_type() {
     for (restored, reset_at) in [(0, 0), (5, 0), (0, 7), (5, 7)] {
+        let reset_at = Timestamp(reset_at);
         let mut content = sample();
         content.tail = tail(restored, reset_at);
         let record = Record::sign(content, &cluster(), &identity());

@@ -75,7 +75,7 @@ impl Conflicts {
     /// Reads the frames received since the last call and returns the new conflicts. Does not block;
     /// call it about once per second.
     pub fn poll(&mut self, parent: Option<&Link>, now: Instant) -> Vec<Conflict> {
-        let parent = parent.filter(|_| !self.own.is_empty());
+        let parent = if self.own.is_empty() { None } else { parent };
         let Some((index, mac)) = parent.and_then(|link| Some((link.index, Mac(link.mac?)))) else {
             self.socket = None;
             self.claimants.clear();
@@ -154,7 +154,12 @@ fn senders(socket: &OwnedFd, index: u32) -> impl Iterator<Item = (Ipv4Addr, Mac)
         let is_other_network = from.is_some_and(|from| {
             from.ifindex() != index as usize || from.pkttype() == libc::PACKET_OTHERHOST
         });
-        Some(frame::sender(&bytes[..length]).filter(|_| !is_other_network))
+        let sender = if is_other_network {
+            None
+        } else {
+            frame::sender(&bytes[..length])
+        };
+        Some(sender)
     };
     std::iter::from_fn(next).take(MAX_FRAMES_PER_POLL).flatten()
 }

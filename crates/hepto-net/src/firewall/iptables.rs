@@ -224,10 +224,10 @@ fn lines(rule: &Rule, v6: bool) -> Vec<String> {
 
 /// Appends an option to a line. A protocol may be specified only once.
 fn merge(line: &str, option: &str) -> String {
-    let named = option
-        .strip_prefix("-p udp ")
-        .filter(|_| line.contains("-p udp"));
-    format!("{line} {}", named.unwrap_or(option))
+    match option.strip_prefix("-p udp ") {
+        Some(rest) if line.contains("-p udp") => format!("{line} {rest}"),
+        _ => format!("{line} {option}"),
+    }
 }
 
 fn options(matching: &Match, v6: bool) -> Vec<String> {

@@ -120,7 +120,10 @@ impl Listing {
 
     fn allows_node(&self) -> bool {
         let has = |direction: bool| {
-            let mut first = self.rules.iter().take_while(|it| **it != Rule::DockerUser);
+            let mut first = self
+                .rules
+                .iter()
+                .take_while(|rule| **rule != Rule::DockerUser);
             first.any(|rule| matches!(rule, Rule::Own { inbound, .. } if *inbound == direction))
         };
         (self.rules.is_empty() && !self.drops_by_default) || (has(true) && has(false))
@@ -151,7 +154,9 @@ impl Chain {
     }
 
     fn blocks(&self, link: &str) -> bool {
-        self.list(link).is_some_and(|it| !it.allows_node()) && !self.has_zone_for(link)
+        self.list(link)
+            .is_some_and(|listing| !listing.allows_node())
+            && !self.has_zone_for(link)
     }
 
     fn is_firewalld(&self) -> bool {
@@ -178,10 +183,12 @@ impl Chain {
             Chain::Nft { nft, .. } => {
                 commands.extend(listing.own().map(|id| format!("delete rule {self} {id}\n")));
                 // Only expressions that iptables-nft can read back.
-                for key in ["iifname", "oifname"].iter().filter(|_| insert) {
-                    commands.push(format!(
-                        "insert rule {self} {key} \"{link}\" counter accept\n"
-                    ));
+                if insert {
+                    for key in ["iifname", "oifname"] {
+                        commands.push(format!(
+                            "insert rule {self} {key} \"{link}\" counter accept\n"
+                        ));
+                    }
                 }
                 if commands.is_empty() {
                     return Ok(());
@@ -190,12 +197,14 @@ impl Chain {
             }
             Chain::Legacy { program } => {
                 commands.extend(listing.own().map(|id| format!("-D FORWARD {id}")));
-                for key in ["-i", "-o"].iter().filter(|_| insert) {
-                    commands.push(format!("-I FORWARD 1 {key} {link} -j ACCEPT"));
+                if insert {
+                    for key in ["-i", "-o"] {
+                        commands.push(format!("-I FORWARD 1 {key} {link} -j ACCEPT"));
+                    }
                 }
                 commands
                     .iter()
-                    .try_for_each(|it| legacy(program, it).map(drop))
+                    .try_for_each(|command| legacy(program, command).map(drop))
             }
         }
     }

@@ -87,7 +87,9 @@ pub(super) fn enable(link: &str, switches: &[ForwardingSysctl]) -> Result<(), Er
     if is(&ipv4_path(link), "0") {
         write(&ipv4_path(link), "1")?;
     }
-    let mut off = switches.iter().filter(|it| it.is_off() && it.is_owned());
+    let mut off = switches
+        .iter()
+        .filter(|switch| switch.is_off() && switch.is_owned());
     off.try_for_each(|switch| switch.set("1"))
 }
 
@@ -128,7 +130,10 @@ fn set_ipv6(value: &str) -> Result<(), Error> {
         saved.extend(names.map(|name| (format!("{IPV6_CONF}/{name}/{setting}"), old)));
     }
     // An interface may disappear at any time, so only the write to `all` is checked.
-    for (path, _) in saved.iter().filter(|(it, _)| it.ends_with("/accept_ra")) {
+    for (path, _) in saved
+        .iter()
+        .filter(|(path, _)| path.ends_with("/accept_ra"))
+    {
         let _ = sysctl::write(path, "2");
     }
     let written = write(&format!("{IPV6_CONF}/all/forwarding"), value);

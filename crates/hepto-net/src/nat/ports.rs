@@ -24,8 +24,9 @@ pub(super) struct Reservations(BTreeMap<Forward, OwnedFd>);
 impl Reservations {
     /// Reserves each port on all addresses or, with an error, on none. Releases the rest.
     pub fn update(&mut self, ports: &[OpenPort], addresses: &[IpAddr]) -> Vec<Error> {
-        self.0
-            .retain(|it, _| ports.contains(&it.port) && addresses.contains(&it.address));
+        self.0.retain(|forward, _| {
+            ports.contains(&forward.port) && addresses.contains(&forward.address)
+        });
         let mut errors = Vec::new();
         for &port in ports {
             let mut forwards = addresses.iter().map(|&address| Forward { port, address });

@@ -81,7 +81,7 @@ impl Table<'_> {
             format!("{ip} daddr {address} {proto} dport {port} dnat to {node}")
         };
         let forwards = forwards.iter();
-        let forwards = forwards.filter(|it| it.address.is_ipv6() == self.family.is_ipv6);
+        let forwards = forwards.filter(|forward| forward.address.is_ipv6() == self.family.is_ipv6);
         forwards.map(rule).collect()
     }
 
@@ -91,7 +91,7 @@ impl Table<'_> {
         let mut rules = vec![format!("{ip} saddr {node} oif {parent} masquerade")];
         // Hairpin: nodes on one host see each other at the endpoints that they advertise.
         let addresses = self.spec.addresses.iter();
-        for address in addresses.filter(|it| it.is_ipv6() == self.family.is_ipv6) {
+        for address in addresses.filter(|address| address.is_ipv6() == self.family.is_ipv6) {
             rules.push(format!(
                 "{ip} saddr {node} oifname \"{LINK_PREFIX}*\" \
                  ct original {ip} daddr {address} snat to {address}"

@@ -45,10 +45,13 @@ impl Transfer {
         let v4 = (candidates().find(current).or_else(|| candidates().next()))
             .or(desired.networks.first())
             .expect("the list of candidates is never empty");
-        let has_ipv6 = observed.addresses.iter().any(|it| it.net.addr().is_ipv6());
+        let has_ipv6 = observed
+            .addresses
+            .iter()
+            .any(|address| address.net.addr().is_ipv6());
         Transfer {
             v4: *v4,
-            v6: desired.network_v6.filter(|_| has_ipv6),
+            v6: if has_ipv6 { desired.network_v6 } else { None },
         }
     }
 

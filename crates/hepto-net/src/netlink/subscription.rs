@@ -154,7 +154,9 @@ fn read(group: Group, mut datagram: &[u8], notifications: &mut Vec<Notification>
             Group::Addresses | Group::Everything => parse_route_message(message, notifications),
             Group::Nftables => notifications.extend(parse_removal(message)),
             Group::NftCommits => {
-                notifications.extend(is_commit(message).then_some(Notification::Commit))
+                if is_commit(message) {
+                    notifications.push(Notification::Commit);
+                }
             }
         }
         datagram = datagram

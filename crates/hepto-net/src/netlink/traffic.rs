@@ -72,7 +72,11 @@ impl Netlink {
         }
         let classes = self.dump(RouteNetlinkMessage::GetTrafficClass(message_for(link)));
         let classes = classes.await?;
-        let class = |minor| classes.iter().find(|it| it.header.handle == handle(minor));
+        let class = |minor| {
+            classes
+                .iter()
+                .find(|class| class.header.handle == handle(minor))
+        };
         // The backup class is created last, and earlier releases did not have it.
         tree.rate = class(BACKUP)
             .and_then(ceiling)
@@ -86,7 +90,11 @@ impl Netlink {
         let classes = self
             .dump(RouteNetlinkMessage::GetTrafficClass(message_for(link)))
             .await?;
-        let class = |minor| classes.iter().find(|it| it.header.handle == handle(minor));
+        let class = |minor| {
+            classes
+                .iter()
+                .find(|class| class.header.handle == handle(minor))
+        };
         Ok(class(LOCAL)
             .and(class(INTERNET))
             .map(|class| traffic(class).bytes))
@@ -138,11 +146,16 @@ impl Netlink {
                 .request(class_message(link, shape, class), NLM_F_ACK)
                 .await;
             changed.map_err(bandwidth_error)?;
-            let Some(limit) = shape.queue_limit(&class).filter(|_| class.minor != LOCAL) else {
+            if class.minor == LOCAL {
+                continue;
+            }
+            let Some(limit) = shape.queue_limit(&class) else {
                 continue;
             };
             // A request for another kind would replace the qdisc instead of changing it.
-            let leaf = (qdiscs.iter()).find(|qdisc| qdisc.header.parent == handle(class.minor));
+            let leaf = qdiscs
+                .iter()
+                .find(|qdisc| qdisc.header.parent == handle(class.minor));
             let message = match leaf.and_then(kind) {
                 Some("fq_codel") => fq_codel_message(link, &class, limit),
                 Some("bfifo") => bfifo_message(link, class.minor, limit),

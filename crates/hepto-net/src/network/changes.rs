@@ -41,7 +41,7 @@ impl Network {
             if let Some(check) = &mut self.check {
                 let checked = check.await;
                 self.check = None;
-                self.on_checked(checked.unwrap_or_else(|it| resume_unwind(it.into_panic())))?;
+                self.on_checked(checked.unwrap_or_else(|error| resume_unwind(error.into_panic())))?;
                 continue;
             }
             let wake = tokio::select! {
@@ -135,9 +135,10 @@ impl Network {
                 let pair = matches!(step.subject, Subject::HostLink | Subject::HostEnd);
                 pair || matches!(step.action, Action::Deprecate(_))
             };
-            let event = match drift.iter().all(is_renumbering) {
-                true => Event::Renumbered,
-                false => Event::Drift,
+            let event = if drift.iter().all(is_renumbering) {
+                Event::Renumbered
+            } else {
+                Event::Drift
             };
             self.unapplied_steps = drift;
             self.events.push_back(event);

@@ -45,7 +45,9 @@ impl Network {
         if let Some(step) = attempt.pending.iter().find(is_drift) {
             let drift = diagnostic!(W_NET_DRIFT::step_pending, count = MAX_PASSES);
             log!(WARN, drift, %step);
-            self.diagnostics.extend(is_repeated.then_some(drift));
+            if is_repeated {
+                self.diagnostics.push(drift);
+            }
         }
         first_error(attempt.errors)?;
         Ok(Converged {

@@ -65,12 +65,14 @@ impl Network {
         let parent = parent.map(|parent| parent.link.index);
         let link = links.iter().find(|link| link.name == self.nat_link);
         let is_own = |index: u32| link.is_some_and(|link| link.index == index);
-        let (own_addresses, addresses): (Vec<_>, Vec<_>) =
-            addresses.into_iter().partition(|it| is_own(it.link));
+        let (own_addresses, addresses): (Vec<_>, Vec<_>) = addresses
+            .into_iter()
+            .partition(|address| is_own(address.link));
         let (own_routes, mut routes): (Vec<_>, Vec<_>) =
-            routes.into_iter().partition(|it| is_own(it.link));
+            routes.into_iter().partition(|route| is_own(route.link));
         routes.sort_by_key(|route| route.metric);
-        let is_default = |it: &&Route| Some(it.link) == parent && it.destination.prefix_len() == 0;
+        let is_default =
+            |route: &&Route| Some(route.link) == parent && route.destination.prefix_len() == 0;
         let bridges = links.iter().filter(|link| link.kind == Kind::Bridge);
         Ok(Some(ObservedNat {
             host: link.map(|link| ObservedLink {
@@ -78,16 +80,25 @@ impl Network {
                 addresses: own_addresses,
                 routes: own_routes,
             }),
-            used: (addresses.iter().map(|address| address.net.trunc()))
+            used: addresses
+                .iter()
+                .map(|address| address.net.trunc())
                 .chain(routes.iter().map(|route| route.destination))
                 .collect(),
-            addresses: (addresses.into_iter())
-                .filter(|it| Some(it.link) == parent && it.is_global() && !it.tentative)
+            addresses: addresses
+                .into_iter()
+                .filter(|address| {
+                    Some(address.link) == parent && address.is_global() && !address.tentative
+                })
                 .collect(),
-            routers: (routes.iter().filter(is_default))
+            routers: routes
+                .iter()
+                .filter(is_default)
                 .filter_map(|route| route.gateway)
                 .collect(),
-            bridges: bridges.filter_map(|it| Some((it.index, it.mac?))).collect(),
+            bridges: bridges
+                .filter_map(|bridge| Some((bridge.index, bridge.mac?)))
+                .collect(),
         }))
     }
 
@@ -99,7 +110,11 @@ impl Network {
         nat.is_peer_of(uplink).then(|| Spec {
             link: self.nat_link.clone(),
             parent: parent.link.index,
-            addresses: nat.addresses.iter().map(|it| it.net.addr()).collect(),
+            addresses: nat
+                .addresses
+                .iter()
+                .map(|address| address.net.addr())
+                .collect(),
             transfer: Transfer::select(&self.desired_nat(), nat),
             ports: self.settings.uplink.forwarded.clone(),
             host_access: self.settings.host_link,
@@ -110,7 +125,9 @@ impl Network {
     /// Whether the host's addresses or links have changed since the rules were written.
     pub(super) fn is_nat_outdated(&self, observed: &Observed) -> bool {
         let applied = self.nat.applied.as_ref().map(|applied| &applied.spec);
-        (applied.zip(self.nat_spec(observed))).is_some_and(|(applied, spec)| *applied != spec)
+        applied
+            .zip(self.nat_spec(observed))
+            .is_some_and(|(applied, spec)| *applied != spec)
     }
 
     /// Reconciles the host's side, or removes it if a reload has changed the mode.

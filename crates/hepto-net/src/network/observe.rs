@@ -138,11 +138,15 @@ impl Network {
             uplink: Some(DesiredUplink {
                 parent: uplink.parent.clone(),
                 kind: uplink.kind,
-                mac: uplink.mac.filter(|_| uplink.kind == UplinkKind::Macvlan),
+                mac: match uplink.kind {
+                    UplinkKind::Macvlan => uplink.mac,
+                    _ => None,
+                },
                 mtu: uplink.mtu,
-                sysctls: match self.is_nat() {
-                    true => sysctl::for_nat_uplink(),
-                    false => sysctl::for_uplink(auto),
+                sysctls: if self.is_nat() {
+                    sysctl::for_nat_uplink()
+                } else {
+                    sysctl::for_uplink(auto)
                 },
                 addresses: nets(&addresses),
                 auto: auto.then(|| stable_address::token(marker)),

@@ -38,7 +38,7 @@ impl Network {
         let (up, down) = self.trees(links).await?;
         let configured = self.settings.bandwidth.rates.rounded();
         let observe = |direction, tree: Tree, is_attached: bool, exists: bool| {
-            let rate = tree.rate.filter(|_| is_attached);
+            let rate = if is_attached { tree.rate } else { None };
             let cap = configured.of(direction);
             match (tree.is_automatic, self.automatic.of(direction).and(rate)) {
                 (false, _) => (rate, exists),
@@ -83,7 +83,11 @@ impl Network {
         let traffic = |tree: Tree| tree.rate.map(|_| tree.traffic);
         Ok(ShaperStats {
             up: configured.up.and(traffic(up)),
-            down: configured.down.and(traffic(down)).filter(|_| up.redirected),
+            down: if up.redirected {
+                configured.down.and(traffic(down))
+            } else {
+                None
+            },
         })
     }
 

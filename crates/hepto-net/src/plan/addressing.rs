@@ -87,12 +87,15 @@ pub(super) fn addresses(
 /// Restores the connected routes of the remaining addresses. The kernel creates them with the
 /// address but not again after a flush, which leaves gateways and neighbors unreachable.
 pub(super) fn connected(steps: &mut Steps, desired: &[IpNet], observed: &ObservedLink) {
+    if !observed.link.up {
+        return;
+    }
     let has_route = |net: &IpNet| {
         let mut routes = observed.routes.iter();
         routes.any(|route| route.destination == net.trunc() && route.gateway.is_none())
     };
     let mut made: Vec<IpNet> = Vec::new();
-    for address in observed.addresses.iter().filter(|_| observed.link.up) {
+    for address in &observed.addresses {
         let net = address.net;
         let has_prefix = net.prefix_len() < net.max_prefix_len();
         let stays = has_prefix && !address.duplicate && desired.contains(&net);
@@ -104,7 +107,7 @@ pub(super) fn connected(steps: &mut Steps, desired: &[IpNet], observed: &Observe
 }
 
 pub(super) fn routes(steps: &mut Steps, desired: &DesiredUplink, observed: &[Route]) {
-    let wanted = defaults(&desired.gateways);
+    let desired_routes = defaults(&desired.gateways);
     let same = |route: &Route, gateway: &Gateway, metric: u32| {
         route.gateway == Some(gateway.via)
             && route.onlink == gateway.onlink
@@ -117,7 +120,7 @@ pub(super) fn routes(steps: &mut Steps, desired: &DesiredUplink, observed: &[Rou
     };
     let missing =
         |gateway: &Gateway, metric: u32| !found().any(|route| same(route, gateway, metric));
-    for (gateway, metric) in wanted
+    for (gateway, metric) in desired_routes
         .iter()
         .filter(|(gateway, metric)| missing(gateway, *metric))
     {
@@ -134,10 +137,10 @@ pub(super) fn routes(steps: &mut Steps, desired: &DesiredUplink, observed: &[Rou
         };
         // Keep a route that is unchanged or updated in place. A replaced route is removed
         // explicitly, because several may share its metric.
-        let is_wanted = wanted
+        let is_desired = desired_routes
             .iter()
             .any(|(gateway, metric)| *metric == route.metric && route.gateway == Some(gateway.via));
-        if ours && !is_wanted {
+        if ours && !is_desired {
             let Route {
                 destination,
                 gateway,

@@ -10,7 +10,7 @@ use super::step::{Action, HostLinkRoute, Step, Subject};
 use super::{BASE_METRIC, Steps, addresses, connected, outdated, reusable_uplink, sysctls};
 use crate::stable_address::{PAIR_V6, digest, pair_v4};
 use crate::state::{
-    Address, Desired, DesiredHostLink, DesiredUplink, Observed, ObservedLink, is_link_local,
+    Address, DesiredHostLink, DesiredUplink, Observed, ObservedLink, is_link_local,
 };
 use crate::state::{Origin, Route};
 
@@ -27,50 +27,50 @@ pub fn host_end(marker: &str) -> String {
 pub(super) fn host_link(
     steps: &mut Vec<Step>,
     uplink: &DesiredUplink,
-    desired: &Desired,
+    desired: Option<&DesiredHostLink>,
     observed: &Observed,
 ) {
     let pair = observed.host_link.pair();
-    let Some(wanted) = &desired.host_link else {
+    let Some(desired) = desired else {
         if pair.is_some() {
-            at(steps, Subject::HostLink).push(Action::DeleteLink);
+            Steps::new(steps, Subject::HostLink).push(Action::DeleteLink);
         }
         return;
     };
-    let plan = Plan::new(wanted, uplink, observed);
+    let plan = Plan::new(desired, uplink, observed);
     match pair {
         Some((host, node)) => {
-            sysctls(&mut at(steps, Subject::HostLink), &wanted.sysctls, observed);
             sysctls(
-                &mut at(steps, Subject::HostEnd),
-                &wanted.host_sysctls,
+                &mut Steps::new(steps, Subject::HostLink),
+                &desired.sysctls,
+                observed,
+            );
+            sysctls(
+                &mut Steps::new(steps, Subject::HostEnd),
+                &desired.host_sysctls,
                 observed,
             );
             plan.steps(steps, Some(host), Some(node));
         }
         None => {
             if observed.host_link.node.is_some() {
-                at(steps, Subject::HostLink).push(Action::DeleteLink);
+                Steps::new(steps, Subject::HostLink).push(Action::DeleteLink);
             }
-            let name = wanted.name.clone();
-            at(steps, Subject::HostLink).push(Action::CreateVeth { name });
+            let name = desired.name.clone();
+            Steps::new(steps, Subject::HostLink).push(Action::CreateVeth { name });
             for (subject, settings) in [
-                (Subject::HostLink, &wanted.sysctls),
-                (Subject::HostEnd, &wanted.host_sysctls),
+                (Subject::HostLink, &desired.sysctls),
+                (Subject::HostEnd, &desired.host_sysctls),
             ] {
                 for (path, value) in settings {
                     let path = path.clone();
                     let value = value.clone();
-                    at(steps, subject).push(Action::SetSysctl { path, value });
+                    Steps::new(steps, subject).push(Action::SetSysctl { path, value });
                 }
             }
             plan.steps(steps, None, None);
         }
     }
-}
-
-fn at(steps: &mut Vec<Step>, subject: Subject) -> Steps<'_> {
-    Steps { steps, subject }
 }
 
 /// The desired state of one end.
@@ -82,29 +82,29 @@ struct End {
 }
 
 struct Plan<'a> {
-    wanted: &'a DesiredHostLink,
+    desired: &'a DesiredHostLink,
     host: End,
     node: End,
 }
 
 impl<'a> Plan<'a> {
-    fn new(wanted: &'a DesiredHostLink, uplink: &DesiredUplink, observed: &Observed) -> Plan<'a> {
-        let carried = |net: &IpNet| wanted.ipv6 || net.addr().is_ipv4();
+    fn new(desired: &'a DesiredHostLink, uplink: &DesiredUplink, observed: &Observed) -> Plan<'a> {
+        let is_enabled_family = |net: &IpNet| desired.ipv6 || net.addr().is_ipv4();
         let mut host_addresses = host_addresses(observed);
         let mut node_addresses = node_addresses(uplink, observed);
-        node_addresses.retain(carried);
+        node_addresses.retain(is_enabled_family);
         // Pods cannot use a family in which the node has no address.
-        let known = |net: &IpNet| {
+        let node_has_family = |net: &IpNet| {
             node_addresses
                 .iter()
                 .any(|own| own.addr().is_ipv4() == net.addr().is_ipv4())
         };
-        host_addresses.retain(|net| carried(net) && known(net));
-        let network = network(wanted, observed);
+        host_addresses.retain(|net| is_enabled_family(net) && node_has_family(net));
+        let network = network(desired, observed);
         let ends = [0, 1].map(|end| {
             let v4 = Ipv4Net::new_assert(pair_v4(network)[end], network.prefix_len());
             let v6 = Ipv6Net::new_assert(PAIR_V6[end], 64);
-            let v6 = wanted.ipv6.then(|| IpNet::from(v6));
+            let v6 = desired.ipv6.then(|| IpNet::from(v6));
             End {
                 addresses: [v4.into()].into_iter().chain(v6).collect(),
                 routes: Vec::new(),
@@ -127,7 +127,11 @@ impl<'a> Plan<'a> {
         // route to that address.
         node.addresses
             .extend(node_addresses.iter().map(|net| IpNet::from(net.addr())));
-        Plan { wanted, host, node }
+        Plan {
+            desired,
+            host,
+            node,
+        }
     }
 
     /// Adds the steps for both ends. An end is `None` if this plan creates it.
@@ -137,17 +141,17 @@ impl<'a> Plan<'a> {
         host: Option<&ObservedLink>,
         node: Option<&ObservedLink>,
     ) {
-        if host.is_none_or(|host| host.link.alias.as_ref() != Some(&self.wanted.alias)) {
-            at(steps, Subject::HostEnd).push(Action::SetAlias(self.wanted.alias.clone()));
+        if host.is_none_or(|host| host.link.alias.as_ref() != Some(&self.desired.alias)) {
+            Steps::new(steps, Subject::HostEnd).push(Action::SetAlias(self.desired.alias.clone()));
         }
         for (subject, end) in [(Subject::HostEnd, host), (Subject::HostLink, node)] {
             if end.is_none_or(|end| !end.link.up) {
-                at(steps, subject).push(Action::SetUp);
+                Steps::new(steps, subject).push(Action::SetUp);
             }
         }
         // Other programs may assign addresses to every link of the host; those are kept.
         let ours = |address: &Address| match address.net {
-            IpNet::V4(net) => self.wanted.networks.contains(&net.trunc()),
+            IpNet::V4(net) => self.desired.networks.contains(&net.trunc()),
             IpNet::V6(_) => false,
         };
         let is_not_automatic = |address: &Address| match address.net {
@@ -155,13 +159,16 @@ impl<'a> Plan<'a> {
             IpNet::V6(net) => !is_link_local(net.addr().into()),
         };
         self.host
-            .plan_addresses(&mut at(steps, Subject::HostEnd), host, ours);
-        self.node
-            .plan_addresses(&mut at(steps, Subject::HostLink), node, is_not_automatic);
+            .plan_addresses(&mut Steps::new(steps, Subject::HostEnd), host, ours);
+        self.node.plan_addresses(
+            &mut Steps::new(steps, Subject::HostLink),
+            node,
+            is_not_automatic,
+        );
         self.host
-            .plan_routes(&mut at(steps, Subject::HostEnd), host);
+            .plan_routes(&mut Steps::new(steps, Subject::HostEnd), host);
         self.node
-            .plan_routes(&mut at(steps, Subject::HostLink), node);
+            .plan_routes(&mut Steps::new(steps, Subject::HostLink), node);
     }
 }
 
@@ -189,7 +196,7 @@ impl End {
             steps.push(Action::AddRoute(*route));
         }
         for route in found {
-            if !self.routes.iter().any(|wanted| wanted.to == route.to) {
+            if !self.routes.iter().any(|desired| desired.to == route.to) {
                 steps.push(Action::RemoveRoute(route));
             }
         }
@@ -222,7 +229,7 @@ fn routes(
                 .copied()
                 .collect()
         };
-        let known = of_family(own);
+        let node_has_family = of_family(own);
         let same_subnet = known.iter().find(|net| net.contains(&to));
         Some(HostLinkRoute {
             to,
@@ -286,7 +293,7 @@ fn deprecated_last<'a>(addresses: impl Iterator<Item = &'a Address>) -> Vec<IpNe
 }
 
 /// Keeps the current IPv4 network unless it collides; otherwise takes the first free one.
-fn network(wanted: &DesiredHostLink, observed: &Observed) -> Ipv4Net {
+fn network(desired: &DesiredHostLink, observed: &Observed) -> Ipv4Net {
     let free = |network: &Ipv4Net| {
         let overlaps = |taken: &IpNet| match taken {
             IpNet::V4(taken) => taken.contains(network) || network.contains(taken),
@@ -300,11 +307,11 @@ fn network(wanted: &DesiredHostLink, observed: &Observed) -> Ipv4Net {
         let net = IpNet::from(Ipv4Net::new_assert(own, network.prefix_len()));
         host.is_some_and(|host| host.addresses.iter().any(|address| address.net == net))
     };
-    let networks = || wanted.networks.iter().filter(|network| free(network));
+    let networks = || desired.networks.iter().filter(|network| free(network));
     let chosen = networks().find(has).or_else(|| networks().next());
     // If all candidates collide, a collision is better than no link.
     *chosen
-        .or(wanted.networks.first())
+        .or(desired.networks.first())
         .expect("a pair has networks to choose from")
 }
 

@@ -13,48 +13,56 @@ use crate::state::{Address, DesiredNat, DesiredUplink, Observed, ObservedLink, O
 /// The MTU of a new veth link, in bytes.
 pub(super) const VETH_MTU: u32 = 1500;
 
+/// Plans both ends of the pair. The node's end comes first, because creating it creates both.
 pub(super) fn plan(
     steps: &mut Vec<Step>,
-    wanted: &DesiredUplink,
-    desired: &DesiredNat,
-    nat: &ObservedNat,
+    desired_uplink: &DesiredUplink,
+    desired_nat: &DesiredNat,
+    observed_nat: &ObservedNat,
     observed: &Observed,
 ) {
-    let host = reusable_uplink(wanted, observed).and(nat.host.as_ref());
-    if host.is_none() && observed.parent.is_none() {
-        return;
+    let reused_host_end = if reusable_uplink(desired_uplink, observed).is_some() {
+        observed_nat.host.as_ref()
+    } else {
+        None
+    };
+    if reused_host_end.is_none() {
+        if observed.parent.is_none() {
+            // A new pair waits for the parent.
+            return;
+        }
+        if observed_nat.host.is_some() {
+            // Left by a temporary network of this node, such as that of a killed preflight.
+            Steps::new(steps, Subject::NatEnd).push(Action::DeleteLink);
+        }
     }
-    if host.is_none() && nat.host.is_some() {
-        // Left by a temporary network of this node, such as that of a killed preflight.
-        steps.push(Step {
-            subject: Subject::NatEnd,
-            action: Action::DeleteLink,
-        });
-    }
-    let transfer = Transfer::select(desired, nat);
+
+    let transfer = Transfer::select(desired_nat, observed_nat);
+    let node_end = desired_node_end(desired_uplink, &transfer);
+    uplink(&mut Steps::new(steps, Subject::Uplink), &node_end, observed);
+
+    // A veth link drops packets above the receiver's MTU, so both ends need the same.
+    let mtu = uplink_mtu(desired_uplink, observed.parent.as_ref());
+    let mut steps = Steps::new(steps, Subject::NatEnd);
+    configure_host_end(&mut steps, desired_nat, reused_host_end, mtu, observed);
+    host_addresses(&mut steps, &transfer, reused_host_end);
+}
+
+/// Adds the node's transfer addresses to the uplink, and routes it through the host's end.
+fn desired_node_end(configured: &DesiredUplink, transfer: &Transfer) -> DesiredUplink {
     let gateway = |net: &IpNet| Gateway {
         via: net.addr(),
         onlink: false,
     };
-    let node = DesiredUplink {
-        addresses: [wanted.addresses.clone(), transfer.node()].concat(),
+    DesiredUplink {
+        addresses: [configured.addresses.clone(), transfer.node()].concat(),
         gateways: transfer.host().iter().map(gateway).collect(),
-        ..wanted.clone()
-    };
-    let steps = &mut Steps {
-        steps,
-        subject: Subject::Uplink,
-    };
-    uplink(steps, &node, observed);
-    steps.subject = Subject::NatEnd;
-    // A veth link drops packets above the receiver's MTU, so both ends need the same.
-    let mtu = uplink_mtu(wanted, observed.parent.as_ref());
-    host_link(steps, desired, host, mtu, observed);
-    host_addresses(steps, &transfer, host);
+        ..configured.clone()
+    }
 }
 
-/// `host` is None for a link that this plan creates.
-fn host_link(
+/// `host` is `None` for a link that this plan creates.
+fn configure_host_end(
     steps: &mut Steps,
     desired: &DesiredNat,
     host: Option<&ObservedLink>,
@@ -72,7 +80,10 @@ fn host_link(
     if link.is_none_or(|link| link.alias.as_ref() != Some(&desired.alias)) {
         steps.push(Action::SetAlias(desired.alias.clone()));
     }
-    if let Some(mtu) = mtu.filter(|mtu| *mtu != link.map_or(VETH_MTU, |link| link.mtu)) {
+    let current_mtu = link.map_or(VETH_MTU, |link| link.mtu);
+    if let Some(mtu) = mtu
+        && mtu != current_mtu
+    {
         steps.push(Action::SetMtu(mtu));
     }
     if link.is_none_or(|link| !link.up) {
@@ -81,14 +92,15 @@ fn host_link(
 }
 
 fn host_addresses(steps: &mut Steps, transfer: &Transfer, host: Option<&ObservedLink>) {
-    let mut wanted = transfer.host();
+    let mut desired = transfer.host();
     // Neighbor discovery for forwarded packets needs a link-local source address.
-    let link_local = IpNet::V6(Ipv6Net::new_assert(PAIR_V6[0], 64));
-    wanted.extend(transfer.v6.map(|_| link_local));
-    let found = host.map_or(&[][..], |host| &host.addresses);
+    if transfer.v6.is_some() {
+        desired.push(IpNet::V6(Ipv6Net::new_assert(PAIR_V6[0], 64)));
+    }
+    let observed = host.map_or(&[][..], |host| &host.addresses);
     // Other programs may give every link a link-local address.
-    addresses(steps, &wanted, found, false, Address::is_global);
+    addresses(steps, &desired, observed, false, Address::is_global);
     if let Some(host) = host {
-        connected(steps, &wanted, host);
+        connected(steps, &desired, host);
     }
 }

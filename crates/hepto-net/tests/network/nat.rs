@@ -168,7 +168,10 @@ fn translates_both_families_and_cleans_up() {
         let before = host_state();
         let mut network = start(nat_settings()).await;
         assert_connected();
-        let host: Vec<IpAddr> = HOST.iter().map(|it| it.parse().unwrap()).collect();
+        let host: Vec<IpAddr> = HOST
+            .iter()
+            .map(|address| address.parse().unwrap())
+            .collect();
         let is_hosts = |event: &Event| *event == Event::Addresses(host.clone());
         event(&mut network, is_hosts).await;
         assert_eq!(network.routers()[0].to_string(), "192.0.2.254");

@@ -125,7 +125,9 @@ fn a_parent_is_found_by_an_alternative_name() {
             Some((ALTERNATIVE, ParentStatus::Named))
         );
         let interfaces = hepto_net::interfaces().unwrap();
-        let found = interfaces.iter().find(|it| it.has_name(ALTERNATIVE));
+        let found = interfaces
+            .iter()
+            .find(|interface| interface.has_name(ALTERNATIVE));
         assert_eq!(found.unwrap().name, "lan0");
         close(network).await;
     });

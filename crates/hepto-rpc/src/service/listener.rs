@@ -66,7 +66,10 @@ fn bind<S>(
     port: u16,
     open: impl Fn(SocketAddr) -> io::Result<S>,
 ) {
-    let address = (service.members.local_address()).map(|local| SocketAddr::new(local, port));
+    let address = service
+        .members
+        .local_address()
+        .map(|local| SocketAddr::new(local, port));
     bound.take_if(|(old, _)| Some(*old) != address);
     let (None, Some(address)) = (&bound, address) else {
         return;
@@ -123,8 +126,9 @@ fn accept(service: &Arc<Service>, listener: &TcpListener, port: u16) {
     };
     let peer = service.members.name_of(source.ip());
     let is_allowed = port != LINE_PORT || service.authorize(peer.as_ref(), LINE_RULE);
-    let Some(peer) = peer.filter(|_| is_allowed) else {
-        return tracing::debug!(%source, port, "connection closed: not allowed");
+    let peer = match peer {
+        Some(peer) if is_allowed => peer,
+        _ => return tracing::debug!(%source, port, "connection closed: not allowed"),
     };
     if let Err(error) = admit(service, peer, stream, port) {
         tracing::debug!(%source, port, %error, "connection closed");

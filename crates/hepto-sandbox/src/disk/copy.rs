@@ -11,17 +11,19 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_base::atomic_file::folder;
 use rustix::fs::{CWD, FileType, Mode, mknodat, syncfs};
 use rustix::io::Errno;
 
 use self::attributes::copy_attributes;
 use self::contents::Writer;
-use super::{remove_tree, unix_time};
+use super::remove_tree;
 
 /// A write may still be in progress this long after it has set the ctime.
-const SETTLE_SECONDS: u64 = 10;
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// Progress and cancellation flag of a copy, shared between threads.
 #[derive(Debug, Default)]
@@ -51,9 +53,10 @@ impl Progress {
 
     fn advance(&self, bytes: u64) -> io::Result<()> {
         self.done.fetch_add(bytes, Ordering::Relaxed);
-        match self.cancelled.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("the node is stopping")),
-            false => Ok(()),
+        if self.cancelled.load(Ordering::Relaxed) {
+            Err(io::Error::other("the node is stopping"))
+        } else {
+            Ok(())
         }
     }
 }
@@ -130,7 +133,7 @@ pub struct Copier<'a> {
     links: HashMap<(u64, u64), PathBuf>,
     device: u64,
     /// Unix time at which the pass began.
-    start: u64,
+    start: Timestamp,
     read_bytes: u64,
 }
 
@@ -143,7 +146,7 @@ impl<'a> Copier<'a> {
             progress,
             links: HashMap::new(),
             device: 0,
-            start: 0,
+            start: Timestamp::EPOCH,
             read_bytes: 0,
         }
     }
@@ -164,7 +167,7 @@ impl<'a> Copier<'a> {
     /// Like [`Copier::copy`], but skips the files that have not changed since the last pass.
     pub fn update(&mut self, from: &Path, to: &Path, copied: &mut Copied) -> io::Result<()> {
         self.device = from.symlink_metadata()?.dev();
-        self.start = unix_time();
+        self.start = Timestamp::now();
         if self.is_live {
             // A write through a mapping sets the ctime only if its page was clean.
             match syncfs(File::open(from)?) {
@@ -240,8 +243,8 @@ impl<'a> Copier<'a> {
     /// Whether any later change gives the file another ctime. After the clock was set back, old
     /// files have a ctime in the future.
     fn is_settled(&self, metadata: &Metadata) -> bool {
-        let recent = self.start.saturating_sub(SETTLE_SECONDS)..=unix_time() + SETTLE_SECONDS;
-        !self.is_live || !recent.contains(&metadata.ctime().cast_unsigned())
+        let recent = self.start - SETTLE_TIME..=Timestamp::now() + SETTLE_TIME;
+        !self.is_live || !recent.contains(&Timestamp(metadata.ctime().cast_unsigned()))
     }
 
     fn copy_directory(

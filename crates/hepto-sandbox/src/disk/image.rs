@@ -50,9 +50,10 @@ pub fn create(path: &Path, size: u64) -> Result<(), Error> {
         .stdin(file)
         .output();
     let mkfs = mkfs.map_err(|error| missing_program("mkfs.ext4", &error))?;
-    match mkfs.status.success() {
-        true => Ok(()),
-        false => Err(Error::disk("make", path, output_summary(&mkfs))),
+    if mkfs.status.success() {
+        Ok(())
+    } else {
+        Err(Error::disk("make", path, output_summary(&mkfs)))
     }
 }
 
@@ -73,9 +74,10 @@ pub fn check(path: &Path, size: u64) -> Result<(), Error> {
     let lock = file.try_clone().map_err(failed)?;
     let grown = Command::new("resize2fs").arg(path).stdin(lock).output();
     let grown = grown.map_err(|error| missing_program("resize2fs", &error))?;
-    match grown.status.success() {
-        true => Ok(()),
-        false => Err(Error::disk("grow", path, output_summary(&grown))),
+    if grown.status.success() {
+        Ok(())
+    } else {
+        Err(Error::disk("grow", path, output_summary(&grown)))
     }
 }
 

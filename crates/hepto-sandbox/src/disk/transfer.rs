@@ -11,12 +11,11 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use hepto_base::Timestamp;
 use rustix::fs::{statvfs, syncfs};
 
 use super::copy::{Copier, Progress, size, sorted_names};
-use super::{
-    BULK_DIR, HOST_MARGIN_BYTES, WORK_DIR, remove_tree, rename_durably, unix_time, volume_image,
-};
+use super::{BULK_DIR, HOST_MARGIN_BYTES, WORK_DIR, remove_tree, rename_durably, volume_image};
 use crate::volume_error::{Cause, VolumeError, io_error};
 
 /// An incomplete copy, or an original that is being deleted.
@@ -144,7 +143,7 @@ fn install(copy: &Path, target: &Path) -> io::Result<()> {
     while aside.symlink_metadata().is_ok() {
         aside
             .as_mut_os_string()
-            .push(format!("{CONFLICT_MARK}{}", unix_time()));
+            .push(format!("{CONFLICT_MARK}{}", Timestamp::now().0));
     }
     if !copy.is_dir() || sorted_names(copy)?.is_empty() {
         return rename_durably(copy, &aside);

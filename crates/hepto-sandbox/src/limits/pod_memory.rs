@@ -60,9 +60,10 @@ impl MemoryCgroups {
     }
 
     fn limit(&self, group: &Path) -> Option<u64> {
-        let file = match self.version1 {
-            true => "memory.limit_in_bytes",
-            false => "memory.max",
+        let file = if self.version1 {
+            "memory.limit_in_bytes"
+        } else {
+            "memory.max"
         };
         // cgroup v1 represents "unlimited" as a huge number.
         read_number(&group.join(file)).filter(|limit| *limit < 1 << 60)

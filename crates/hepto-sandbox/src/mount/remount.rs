@@ -182,8 +182,5 @@ fn remask(path: &Path) -> io::Result<()> {
         // Already hidden with its parent, or missing.
         return Ok(());
     };
-    match own == parent {
-        true => mask(path),
-        false => Ok(()),
-    }
+    if own == parent { mask(path) } else { Ok(()) }
 }

@@ -9,10 +9,8 @@ use hepto_config::Config;
 use hepto_diagnostic::diagnostic;
 use hepto_sandbox::disk;
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{FsType, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
-use rustix::mount::{MountPropagationFlags, mount_change};
 use tempfile::{NamedTempFile, TempDir};
 
 use super::CheckResult;
@@ -169,9 +167,7 @@ fn check_overlay(path: &Path) -> CheckResult {
         Ok(dir) => dir,
         Err(error) => return access_error(check, path, &error),
     };
-    let dir_path = dir.path().to_owned();
-    let result = std::thread::spawn(move || try_overlay(&dir_path)).join();
-    match result.unwrap_or_else(|_| Err(io::Error::other("the check itself failed"))) {
+    match disk::in_private_namespace(|| try_overlay(dir.path())).flatten() {
         Ok(()) => CheckResult::ok(check, "container images can be layered there"),
         Err(error) => CheckResult::failed(
             check,
@@ -216,10 +212,6 @@ fn try_overlay(dir: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
     }
     fs::write(lower.join("file"), "below")?;
-    // Unshare for this thread only, which must first stop sharing its file system attributes.
-    unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
-    let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    mount_change("/", private)?;
     let options = format!(
         "lowerdir={},upperdir={},workdir={}",
         lower.display(),

@@ -276,7 +276,11 @@ impl SendBatch {
 
     /// Resends the datagrams of a rejected burst individually, if `error` suggests that this helps.
     fn retry(&self, burst: &Burst, error: &io::Error, socket: &Socket, outcome: &mut FlushResult) {
-        let gso_error = GsoError::from_error(error, burst.segment).filter(|_| burst.count > 1);
+        let gso_error = if burst.count > 1 {
+            GsoError::from_error(error, burst.segment)
+        } else {
+            None
+        };
         if gso_error.is_none() && (burst.endpoint.local.is_none() || !is_local_address_error(error))
         {
             outcome.lost += burst.count as u64;

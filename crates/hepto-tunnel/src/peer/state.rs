@@ -104,7 +104,9 @@ impl State {
     /// Updates [`State::is_offline`].
     pub(super) fn update_offline(&mut self, has_session: bool, now: Instant) {
         self.no_session_since = (!has_session).then(|| self.no_session_since.unwrap_or(now));
-        let without_session = (self.no_session_since).map(|at| now.saturating_duration_since(at));
+        let without_session = self
+            .no_session_since
+            .map(|at| now.saturating_duration_since(at));
         self.is_offline = self.liveness.unanswered(now) >= Some(OFFLINE_AFTER_PROBING)
             || without_session >= Some(OFFLINE_WITHOUT_SESSION);
     }

@@ -86,7 +86,9 @@ mod tests {
     }
 
     fn admitted(sources: &mut SourceLimiter, source: &str, at: Instant, times: usize) -> usize {
-        (0..times).filter(|_| sources.admit(ip(source), at)).count()
+        (0..times)
+            .map(|_| usize::from(sources.admit(ip(source), at)))
+            .sum()
     }
 
     #[test]

@@ -218,15 +218,14 @@ fn source_with_cookie_is_limited_individually() {
     assert_eq!(deliver(&mut a, &reply[..64]).0, Opened::Cookie);
     let second = initiation(&mut a);
     let start = Instant::now();
-    let passed = (0..2000)
-        .filter(
-            |_| match handshake_filter.admit(flooder, &second, &mut reply) {
-                Admission::Pass => true,
-                Admission::RateLimited => false,
-                other => panic!("its cookie is valid: {other:?}"),
-            },
-        )
-        .count();
+    let mut passed = 0_usize;
+    for _ in 0..2000 {
+        match handshake_filter.admit(flooder, &second, &mut reply) {
+            Admission::Pass => passed += 1,
+            Admission::RateLimited => {}
+            other => panic!("its cookie is valid: {other:?}"),
+        }
+    }
     // A burst of 5, plus 20 per second. The loop takes longer on a busy machine.
     let max = 6 + start.elapsed().as_millis() as usize / 50;
     assert!((5..=max).contains(&passed), "{passed} of {max}");

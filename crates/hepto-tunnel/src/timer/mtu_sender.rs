@@ -19,11 +19,10 @@ impl MtuProbeSender {
     /// Advances one peer's search and sends any probe over `route`.
     pub(crate) fn tick(&mut self, entry: &Entry, route: EchoRoute, now: Instant, shared: &Shared) {
         let mut state = entry.peer.lock();
-        let Some(endpoint) = entry
-            .peer
-            .endpoint()
-            .filter(|_| state.protocol.session_age().is_some())
-        else {
+        if state.protocol.session_age().is_none() {
+            return;
+        }
+        let Some(endpoint) = entry.peer.endpoint() else {
             return;
         };
         let headers = headers(endpoint.remote.is_ipv6());

@@ -16,11 +16,13 @@ impl Tunnel {
             let is_listed = |(key, address): &([u8; 32], Ipv6Addr)| {
                 *key == entry.peer.public_key && entry.allowed_ips[0].addr() == *address
             };
-            (entry.peer.only_service)
+            entry
+                .peer
+                .only_service
                 .is_none_or(|own| own == service && clients.iter().any(is_listed))
         };
         self.update_table(|table| {
-            let kept = Vec::from_iter(table.entries().iter().filter(is_kept).cloned());
+            let kept: Vec<_> = table.entries().iter().filter(is_kept).cloned().collect();
             (kept.len() != table.entries().len()).then_some(kept)
         });
         for &(public_key, address) in clients {

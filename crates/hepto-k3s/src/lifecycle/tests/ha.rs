@@ -1,5 +1,7 @@
 //! Bootstrapping, joining and leaving a cluster with several masters.
 
+use hepto_base::Timestamp;
+
 use super::*;
 use crate::lifecycle::timeouts::JOIN_TARGET_TIMEOUT;
 
@@ -206,7 +208,9 @@ fn members_rejoin_after_cluster_reset() {
         harness.become_ready(41);
         assert_eq!(harness.report(&serving("venus"), 1), []);
         assert_eq!(
-            harness.event(Event::ServedResetTime { reset_at: 7 }),
+            harness.event(Event::ServedResetTime {
+                reset_at: Timestamp(7)
+            }),
             [SIGTERM]
         );
         assert_eq!(harness.exit("stopped"), [spawn()]);
@@ -214,14 +218,21 @@ fn members_rejoin_after_cluster_reset() {
             *harness.lifecycle.join(),
             Join::Via("venus".parse().unwrap())
         );
-        assert_eq!(harness.lifecycle.reset_at(), 7);
+        assert_eq!(harness.lifecycle.reset_at(), Timestamp(7));
         harness.become_ready(42);
         assert_eq!(
-            harness.event(Event::ServedResetTime { reset_at: 7 }),
+            harness.event(Event::ServedResetTime {
+                reset_at: Timestamp(7)
+            }),
             [],
             "once"
         );
-        assert_eq!(harness.event(Event::ServedResetTime { reset_at: 0 }), []);
+        assert_eq!(
+            harness.event(Event::ServedResetTime {
+                reset_at: Timestamp::EPOCH
+            }),
+            []
+        );
     }
 }
 
@@ -240,18 +251,25 @@ fn cluster_reset_starts_k3s_twice() {
     harness.event(Event::Spawned { pid: 43 });
     assert!(!harness.lifecycle.serves());
     assert_eq!(
-        harness.event(Event::ResetCompleted { timestamp: 9 }),
+        harness.event(Event::ResetCompleted {
+            timestamp: Timestamp(9)
+        }),
         [spawn()]
     );
     assert_eq!(
         (harness.lifecycle.join(), harness.lifecycle.reset_at()),
-        (&Join::Implicit, 9)
+        (&Join::Implicit, Timestamp(9))
     );
     harness.become_ready(44);
     assert!(harness.lifecycle.serves());
     // A master from before the reset is still serving.
     harness.report(&serving("venus"), 2);
-    assert_eq!(harness.event(Event::ServedResetTime { reset_at: 8 }), []);
+    assert_eq!(
+        harness.event(Event::ServedResetTime {
+            reset_at: Timestamp(8)
+        }),
+        []
+    );
 }
 
 #[test]

@@ -59,7 +59,7 @@ proptest! {
             let wanted = matches!(event, Some(Event::Acquired(_) | Event::UpgradeTimeout { .. }))
                 || is_replaced && matches!(event, Some(Event::Prepared { .. } | Event::Unavailable { .. }));
             let before = lifecycle.state();
-            let retry = lifecycle.retry_at().filter(|_| !wanted);
+            let retry = if wanted { None } else { lifecycle.retry_at() };
             match event {
                 Some(event) => lifecycle.handle(now, event),
                 None => lifecycle.handle_timeout(now),

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use hepto_base::Timestamp;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 
@@ -13,7 +14,7 @@ use crate::statement::{Content, Statement};
 use hepto_base::name::NodeName;
 use std::time::Instant;
 
-const NOW: u64 = 1_800_000_000;
+const NOW: Timestamp = Timestamp(1_800_000_000);
 
 /// A master, and the state for sending it guest requests.
 struct Fixture {
@@ -64,7 +65,7 @@ impl Fixture {
             counter: 0,
             is_disk_full: false,
         };
-        let until = NOW + 3600;
+        let until = NOW + Duration::from_secs(3600);
         fixture.sign_and_apply(|fixture, facts, sequence| {
             revoke_accept_lock::invite(
                 facts,
@@ -83,8 +84,15 @@ impl Fixture {
     fn invite(&mut self) -> Secret {
         let secret = Secret::generate(&mut self.rng);
         self.sign_and_apply(|fixture, facts, sequence| {
-            revoke_accept_lock::invite(facts, sequence, &mars(), &secret, &fixture.keys, NOW + 60)
-                .expect("an invitation")
+            revoke_accept_lock::invite(
+                facts,
+                sequence,
+                &mars(),
+                &secret,
+                &fixture.keys,
+                NOW + Duration::from_secs(60),
+            )
+            .expect("an invitation")
         });
         secret
     }
@@ -106,7 +114,12 @@ impl Fixture {
     }
 
     /// Runs the exchange for `machine` and returns the final response, if any.
-    fn redeem(&mut self, secret: &Secret, machine: &Identity, clock: u64) -> Option<Response> {
+    fn redeem(
+        &mut self,
+        secret: &Secret,
+        machine: &Identity,
+        clock: Timestamp,
+    ) -> Option<Response> {
         let cluster = testing::cluster();
         let params = Redeem {
             cluster: &cluster,
@@ -194,13 +207,13 @@ fn expired_withdrawn_or_unknown_invitation_yields_no_keys() {
     let mut fixture = Fixture::new();
     let secret = fixture.secret.clone();
     let machine = testing::identity(11);
-    let response = fixture.redeem(&secret, &machine, NOW + 3601);
+    let response = fixture.redeem(&secret, &machine, NOW + Duration::from_secs(3601));
     assert!(
         matches!(response, Some(Response::Refusal(RedeemError::Expired))),
         "{response:?}"
     );
     assert!(
-        fixture.redeem(&secret, &machine, 5).is_none(),
+        fixture.redeem(&secret, &machine, Timestamp(5)).is_none(),
         "a clock that was never set"
     );
     let guessed = Secret::generate(&mut fixture.rng);
@@ -223,7 +236,7 @@ fn newer_invitation_replaces_the_old_one() {
             &mars(),
             &fixture.secret,
             &fixture.keys,
-            NOW + 60,
+            NOW + Duration::from_secs(60),
         )
         .expect("an invitation")
     });

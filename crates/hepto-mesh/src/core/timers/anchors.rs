@@ -45,8 +45,10 @@ impl Core {
         }
         for address in self.anchors.due(isolated || has_lost_peer, now) {
             if self.endpoints.is_reachable(address) {
-                let is_connected =
-                    (self.membership.live(now)).any(|it| self.publishes(it, address));
+                let is_connected = self
+                    .membership
+                    .live(now)
+                    .any(|state| self.publishes(state, address));
                 self.anchors.on_request(address, is_connected, now);
                 self.send_hello(address, false, now);
             }

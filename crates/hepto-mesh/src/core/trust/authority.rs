@@ -43,7 +43,11 @@ impl Authorities {
 
     /// Whether this node can recognize every signer.
     pub fn is_complete(&self) -> bool {
-        self.operator.is_some() || self.masters.iter().all(|it| self.pins.contains_key(it))
+        self.operator.is_some()
+            || self
+                .masters
+                .iter()
+                .all(|master| self.pins.contains_key(master))
     }
 
     pub fn pins(&self) -> Vec<(NodeName, Key)> {
@@ -58,11 +62,13 @@ impl Authorities {
         keeps: impl Fn(&NodeName, &Key) -> bool,
     ) -> bool {
         let mut current = BTreeSet::new();
-        for name in self.masters.iter().filter(|_| self.operator.is_none()) {
-            let pinned = || self.pins.get(name).copied().filter(|pin| keeps(name, pin));
-            if let Some(identity) = known(name).or_else(pinned) {
-                self.pins.insert(name.clone(), identity);
-                current.insert(identity);
+        if self.operator.is_none() {
+            for name in &self.masters {
+                let pinned = || self.pins.get(name).copied().filter(|pin| keeps(name, pin));
+                if let Some(identity) = known(name).or_else(pinned) {
+                    self.pins.insert(name.clone(), identity);
+                    current.insert(identity);
+                }
             }
         }
         let previous = std::mem::replace(&mut self.current, current);

@@ -26,7 +26,7 @@ impl Trust {
             let is_revocation = decision.content.kind == Revoke && !self.is_vote(decision);
             let is_own_claim = self
                 .invitation_behind(decision)
-                .is_some_and(|it| it.is_signed_by(master));
+                .is_some_and(|decision| decision.is_signed_by(master));
             !decision.is_signed_by(master)
                 && (is_revocation || is_own_claim || !self.is_backed(decision))
         };
@@ -69,7 +69,8 @@ impl Trust {
 
     /// Decisions that are valid here, and that a node which joins now would refuse.
     pub(super) fn unbacked(&self) -> impl Iterator<Item = &Decision> {
-        self.confirmable().filter(|it| !self.is_backed(it))
+        self.confirmable()
+            .filter(|decision| !self.is_backed(decision))
     }
 
     /// The valid decisions that still have an effect. An invitation is never signed twice: the join
@@ -77,16 +78,21 @@ impl Trust {
     fn confirmable(&self) -> impl Iterator<Item = &Decision> {
         let log = &self.log;
         let view = &self.view;
-        let valid = log.decisions().filter(|it| view.valid.contains(&it.id));
-        valid.filter(|it| match it.content.kind {
-            Accept => it.tail.lifts.is_some() || !view.revoked.contains_key(&it.content.subject),
-            Revoke => view.blocks_name(log, it),
-            Lock => it.is_negative() || view.locks.contains(&it.id),
+        let valid = log
+            .decisions()
+            .filter(|decision| view.valid.contains(&decision.id));
+        valid.filter(|decision| match decision.content.kind {
+            Accept => {
+                decision.tail.lifts.is_some()
+                    || !view.revoked.contains_key(&decision.content.subject)
+            }
+            Revoke => view.blocks_name(log, decision),
+            Lock => decision.is_negative() || view.locks.contains(&decision.id),
             Rotate => true,
-            Invite => it.is_negative(),
+            Invite => decision.is_negative(),
             Keys => self
                 .rotation()
-                .is_some_and(|rotation| rotation.subject == it.content.subject),
+                .is_some_and(|rotation| rotation.subject == decision.content.subject),
         })
     }
 
@@ -94,7 +100,7 @@ impl Trust {
         let mut sources = [Some(decision), self.invitation_behind(decision)]
             .into_iter()
             .flatten();
-        sources.any(|it| self.view.is_signed(it, Role::Current))
+        sources.any(|source| self.view.is_signed(source, Role::Current))
     }
 
     fn is_vote(&self, decision: &Decision) -> bool {
@@ -104,7 +110,7 @@ impl Trust {
     /// The invitation that a claim redeems.
     pub(super) fn invitation_behind(&self, claim: &Decision) -> Option<&Decision> {
         let mut signatures = claim.signatures.iter();
-        let (guest, _) = signatures.find(|(_, it)| it.role == Role::Guest)?;
+        let (guest, _) = signatures.find(|(_, signature)| signature.role == Role::Guest)?;
         self.log.invitation_of(guest, &claim.content)
     }
 }

@@ -15,18 +15,19 @@ impl Trust {
     /// `members` are the identities that this node lists, its own included.
     pub fn conflicts(&self, members: &BTreeSet<Key>) -> Vec<Conflict> {
         let mut conflicts = self.disputes();
-        let overruled =
-            self.names_of(|it| members.contains(&it.content.subject) && self.is_overruled(it));
+        let overruled = self.names_of(|revocation| {
+            members.contains(&revocation.content.subject) && self.is_overruled(revocation)
+        });
         conflicts.extend(overruled.map(|name| Conflict::Overruled { name }));
         for is_revoked in [true, false] {
-            let names = self.names_of(|it| {
-                let subject = &it.content.subject;
+            let names = self.names_of(|revocation| {
+                let subject = &revocation.content.subject;
                 let applies = if is_revoked {
-                    self.view.is_in_force(it)
+                    self.view.is_in_force(revocation)
                 } else {
                     members.contains(subject) && !self.is_revoked(subject)
                 };
-                applies && self.has_doubtful_accept(it)
+                applies && self.has_doubtful_accept(revocation)
             });
             conflicts.extend(names.map(|name| Conflict::LegacyAccept { name, is_revoked }));
         }
@@ -34,7 +35,10 @@ impl Trust {
             let name = name.clone();
             // A revocation after the rotation is the usual case, and its command recommends a new
             // key.
-            let predates_key = |clock: u64| self.rotation().is_some_and(|it| clock <= it.clock());
+            let predates_key = |clock: u64| {
+                self.rotation()
+                    .is_some_and(|rotation| clock <= rotation.clock())
+            };
             match holder {
                 Holder::Contested => conflicts.push(Conflict::Contested { name }),
                 Holder::Revoked(_)
@@ -45,24 +49,33 @@ impl Trust {
                 _ => {}
             }
         }
-        let count = self.unbacked().filter(|it| it.content.kind != Keys).count();
-        conflicts.extend((count > 0).then_some(Conflict::Unconfirmed { count }));
+        let count = self
+            .unbacked()
+            .filter(|decision| decision.content.kind != Keys)
+            .count();
+        if count > 0 {
+            conflicts.push(Conflict::Unconfirmed { count });
+        }
         conflicts
     }
 
     /// The names of the revocations that match, each once.
     fn names_of(&self, matches: impl Fn(&Decision) -> bool) -> impl Iterator<Item = NodeName> {
-        let revocations = self.log.of_kind(Revoke).filter(|it| matches(it));
+        let revocations = self
+            .log
+            .of_kind(Revoke)
+            .filter(|revocation| matches(revocation));
         let names: BTreeSet<NodeName> = revocations
-            .filter_map(|it| it.content.name.clone())
+            .filter_map(|revocation| revocation.content.name.clone())
             .collect();
         names.into_iter()
     }
 
     fn disputes(&self) -> Vec<Conflict> {
         let dispute = |pair: &[Key; 2]| {
-            let mut names =
-                self.names_of(|it| self.view.is_in_force(it) && pair.contains(&it.content.subject));
+            let mut names = self.names_of(|revocation| {
+                self.view.is_in_force(revocation) && pair.contains(&revocation.content.subject)
+            });
             let one = names.next()?;
             let other = names.next()?;
             Some(Conflict::Dispute { one, other })
@@ -90,13 +103,14 @@ impl Trust {
         let log = &self.log;
         let view = &self.view;
         let accepts = || {
-            let accepts = view.valid(log, Accept).filter(|it| it.is_legacy());
-            accepts.filter(|it| it.content.subject == revocation.content.subject)
+            let accepts = view.valid(log, Accept).filter(|accept| accept.is_legacy());
+            accepts.filter(|accept| accept.content.subject == revocation.content.subject)
         };
         if view.is_in_force(revocation) {
             return accepts().any(|accept| latest::outranks_revocation(log, view, accept));
         }
-        let has = |lift| accepts().any(|it| compat::lift(log, it, revocation) == Some(lift));
+        let has =
+            |lift| accepts().any(|accept| compat::lift(log, accept, revocation) == Some(lift));
         !view.lifted.contains(&revocation.id) && has(Lift::Presumed) && !has(Lift::Explicit)
     }
 }

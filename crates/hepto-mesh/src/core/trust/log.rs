@@ -46,7 +46,10 @@ pub struct Decision {
 impl Decision {
     /// The current and former authorities that signed it.
     pub fn signers(&self) -> impl Iterator<Item = (&Key, Role)> {
-        let roles = self.signatures.iter().map(|(key, it)| (key, it.role));
+        let roles = self
+            .signatures
+            .iter()
+            .map(|(key, signature)| (key, signature.role));
         roles.filter(|(_, role)| *role != Role::Guest)
     }
 
@@ -111,14 +114,14 @@ impl Log {
 
     pub fn contains(&self, statement: &Statement) -> bool {
         let decision = self.find(statement.content());
-        decision.is_some_and(|it| it.is_signed_by(statement.signer()))
+        decision.is_some_and(|decision| decision.is_signed_by(statement.signer()))
     }
 
     /// The invitation that entitles `signer` to sign `claim`.
     pub fn invitation_of(&self, signer: &Key, claim: &Content) -> Option<&Decision> {
         let invitations = self.of_kind(StatementKind::Invite);
-        let mut by_key = invitations.filter(|it| it.content.subject == *signer);
-        by_key.find(|it| it.entitles(signer, claim))
+        let mut by_key = invitations.filter(|invitation| invitation.content.subject == *signer);
+        by_key.find(|invitation| invitation.entitles(signer, claim))
     }
 
     /// Number of statements of this kind by this signer.
@@ -160,7 +163,10 @@ impl Log {
     /// Removes a key share: the only kind of decision that becomes obsolete.
     pub fn remove_share(&mut self, id: &DecisionId) {
         let removed = self.decisions.remove(&(StatementKind::Keys, *id));
-        for signer in removed.iter().flat_map(|it| it.signatures.keys()) {
+        for signer in removed
+            .iter()
+            .flat_map(|decision| decision.signatures.keys())
+        {
             let count = self.counts.entry((*signer, StatementKind::Keys));
             count.and_modify(|count| *count -= 1);
         }
@@ -169,7 +175,7 @@ impl Log {
     /// Updates the roles after the authorities have changed.
     pub fn set_authorities(&mut self, is_current: impl Fn(&Key) -> bool) {
         let decisions = self.decisions.values_mut();
-        for (signer, signature) in decisions.flat_map(|it| &mut it.signatures) {
+        for (signer, signature) in decisions.flat_map(|decision| &mut decision.signatures) {
             signature.role = match signature.role {
                 _ if is_current(signer) => Role::Current,
                 Role::Guest => Role::Guest,

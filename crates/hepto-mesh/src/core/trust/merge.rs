@@ -68,9 +68,9 @@ impl View {
         view.exclude_void_appointees(log, &upheld);
         let valid = log
             .decisions()
-            .filter(|it| view.is_signed(it, Role::Former));
+            .filter(|decision| view.is_signed(decision, Role::Former));
         view.valid = valid
-            .map(|it| it.id)
+            .map(|decision| decision.id)
             .chain(upheld.iter().copied())
             .collect();
         view.keep_undisputed(log, &upheld);
@@ -94,7 +94,8 @@ impl View {
         log: &'a Log,
         kind: StatementKind,
     ) -> impl Iterator<Item = &'a Decision> {
-        log.of_kind(kind).filter(|it| self.valid.contains(&it.id))
+        log.of_kind(kind)
+            .filter(|decision| self.valid.contains(&decision.id))
     }
 
     pub fn is_in_force(&self, revocation: &Decision) -> bool {
@@ -115,7 +116,8 @@ impl View {
     /// had authority. A master that won the vote against its appointer is exempt.
     fn exclude_void_appointees(&mut self, log: &Log, upheld: &BTreeSet<DecisionId>) {
         let signers = log.decisions().flat_map(Decision::signers);
-        let former: BTreeSet<&Key> = (signers.filter(|(_, role)| *role == Role::Former))
+        let former: BTreeSet<&Key> = signers
+            .filter(|(_, role)| *role == Role::Former)
             .map(|(key, _)| key)
             .collect();
         let is_void = |key: &&Key| {
@@ -123,13 +125,19 @@ impl View {
                 let mut signers = accept.signatures.keys();
                 signers.any(|signer| signer != *key && !self.excluded.contains(signer))
             };
-            let is_by_excluded =
-                |accept: &Decision| self.excluded.iter().any(|it| accept.is_signed_by(it));
-            let accepts = || log.of_kind(Accept).filter(|it| it.content.subject == **key);
+            let is_by_excluded = |accept: &Decision| {
+                self.excluded
+                    .iter()
+                    .any(|signer| accept.is_signed_by(signer))
+            };
+            let accepts = || {
+                log.of_kind(Accept)
+                    .filter(|accept| accept.content.subject == **key)
+            };
             let mut upheld = upheld.iter().filter_map(|id| log.get(Revoke, id));
             accepts().any(is_by_excluded)
                 && !accepts().any(is_endorsed)
-                && !upheld.any(|it| it.is_signed_by(key))
+                && !upheld.any(|decision| decision.is_signed_by(key))
         };
         let void: Vec<Key> = former.into_iter().filter(is_void).copied().collect();
         self.excluded.extend(void);
@@ -141,15 +149,17 @@ impl View {
         for pair in &self.disputes {
             let common = log
                 .decisions()
-                .filter(|it| pair.iter().all(|key| it.is_signed_by(key)));
+                .filter(|decision| pair.iter().all(|key| decision.is_signed_by(key)));
             let came_with_revocation = |lock: &&Decision| {
                 let mut revocations = upheld.iter().filter_map(|id| log.get(Revoke, id));
                 lock.content.subject == CLOSED
                     && pair.iter().any(|key| lock.is_signed_by(key))
-                    && revocations.any(|it| it.content.sequence == lock.content.sequence)
+                    && revocations
+                        .any(|revocation| revocation.content.sequence == lock.content.sequence)
             };
             let locks = log.of_kind(Lock).filter(came_with_revocation);
-            self.valid.extend(common.chain(locks).map(|it| it.id));
+            self.valid
+                .extend(common.chain(locks).map(|decision| decision.id));
         }
     }
 
@@ -164,7 +174,7 @@ impl View {
             let mut accepts = self.valid(log, Accept);
             let is_lifted = self.lifted.contains(&revocation.id)
                 || revocation.is_legacy()
-                    && accepts.any(|it| compat::lift(log, it, revocation).is_some());
+                    && accepts.any(|accept| compat::lift(log, accept, revocation).is_some());
             if !is_lifted {
                 revoked
                     .entry(revocation.content.subject)
@@ -182,28 +192,32 @@ impl View {
             let guests = claim
                 .signatures
                 .iter()
-                .filter(|(_, it)| it.role == Role::Guest);
+                .filter(|(_, signature)| signature.role == Role::Guest);
             guests.for_each(|(key, _)| claims.entry(key).or_default().push(claim));
         }
         let mut valid = Vec::new();
         let mut contested = Vec::new();
-        for invitation in log.of_kind(Invite).filter(|it| self.valid.contains(&it.id)) {
+        for invitation in log
+            .of_kind(Invite)
+            .filter(|invitation| self.valid.contains(&invitation.id))
+        {
             let guest = &invitation.content.subject;
             let Some(claims) = claims.get_mut(guest) else {
                 continue;
             };
             let is_same_name = |other: &&Decision| other.content.name == invitation.content.name;
             let mut accepts = self.valid(log, Accept).filter(is_same_name);
-            let is_confirmed = accepts.any(|it| invitation.entitles(guest, &it.content));
+            let is_confirmed = accepts.any(|accept| invitation.entitles(guest, &accept.content));
             let later = self.valid(log, Invite).filter(is_same_name);
             let next = later
-                .filter(|it| it.rank() > invitation.rank())
-                .min_by_key(|it| it.rank());
+                .filter(|other| other.rank() > invitation.rank())
+                .min_by_key(|other| other.rank());
             if is_confirmed || next.is_some_and(Decision::is_negative) {
                 continue;
             }
-            claims.retain(|it| invitation.entitles(guest, &it.content));
-            let machines: BTreeSet<&Key> = claims.iter().map(|it| &it.content.subject).collect();
+            claims.retain(|claim| invitation.entitles(guest, &claim.content));
+            let machines: BTreeSet<&Key> =
+                claims.iter().map(|claim| &claim.content.subject).collect();
             match machines.len() {
                 0 | 1 => valid.extend(claims.iter().map(|claim| claim.id)),
                 _ => contested.push(invitation),
@@ -236,22 +250,33 @@ impl View {
                 .into_iter()
                 .flatten();
             let mut others = in_force.filter_map(|id| log.get(Revoke, id));
-            others.any(|it| {
-                it.content.name == revocation.content.name && it.rank() < revocation.rank()
+            others.any(|other| {
+                other.content.name == revocation.content.name && other.rank() < revocation.rank()
             })
         };
         let blocking = self
             .valid(log, Revoke)
-            .filter(|it| self.blocks_name(log, it) && !is_repeated(it));
-        ranked.extend(blocking.map(|it| (it, false, Holder::Revoked(it.content.subject))));
+            .filter(|revocation| self.blocks_name(log, revocation) && !is_repeated(revocation));
+        ranked.extend(blocking.map(|revocation| {
+            (
+                revocation,
+                false,
+                Holder::Revoked(revocation.content.subject),
+            )
+        }));
         ranked.extend(
             contested
                 .into_iter()
-                .map(|it| (it, false, Holder::Contested)),
+                .map(|decision| (decision, false, Holder::Contested)),
         );
-        ranked.sort_by_key(|(it, is_accept, _)| (it.content.sequence, *is_accept, it.id));
-        let holders = ranked.into_iter().filter_map(|(it, _, holder)| {
-            Some((it.content.name.clone()?, (holder, it.content.sequence)))
+        ranked.sort_by_key(|(decision, is_accept, _)| {
+            (decision.content.sequence, *is_accept, decision.id)
+        });
+        let holders = ranked.into_iter().filter_map(|(decision, _, holder)| {
+            Some((
+                decision.content.name.clone()?,
+                (holder, decision.content.sequence),
+            ))
         });
         self.holders = holders.collect();
     }
@@ -266,9 +291,13 @@ impl View {
     }
 
     fn merge_locks(&mut self, log: &Log) {
-        let (locks, unlocks): (Vec<&Decision>, Vec<&Decision>) =
-            (self.valid(log, Lock)).partition(|it| it.content.subject == CLOSED);
-        let lifted: BTreeSet<DecisionId> = unlocks.iter().filter_map(|it| it.tail.lifts).collect();
+        let (locks, unlocks): (Vec<&Decision>, Vec<&Decision>) = self
+            .valid(log, Lock)
+            .partition(|lock| lock.content.subject == CLOSED);
+        let lifted: BTreeSet<DecisionId> = unlocks
+            .iter()
+            .filter_map(|unlock| unlock.tail.lifts)
+            .collect();
         let legacy = unlocks.iter().filter(|unlock| unlock.is_legacy());
         let unlocked_at = legacy.map(|unlock| unlock.content.clock()).max();
         let holds = |lock: &&Decision| {
@@ -284,17 +313,17 @@ impl View {
     fn merge_rotations(&mut self, log: &Log) {
         let replaced = self
             .valid(log, Rotate)
-            .flat_map(|it| it.tail.replaced.iter().copied());
+            .flat_map(|rotation| rotation.tail.replaced.iter().copied());
         self.retired_keys = replaced.collect();
-        let is_live = |it: &&Decision| {
+        let is_live = |rotation: &&Decision| {
             !self
                 .retired_keys
-                .contains(&short_digest(&it.content.subject))
+                .contains(&short_digest(&rotation.content.subject))
         };
         let winner = self
             .valid(log, Rotate)
             .filter(is_live)
-            .max_by_key(|it| it.rank());
+            .max_by_key(|rotation| rotation.rank());
         self.rotation = winner.map(|rotation| rotation.id);
     }
 
@@ -311,10 +340,16 @@ impl View {
         }
         state.extend(self.revoked.keys().flatten());
         state.extend(self.rotation.iter().flatten());
-        let withdrawals = self.valid(log, Invite).filter(|it| it.is_negative());
-        state.extend(withdrawals.flat_map(|it| it.id));
-        state.extend((!self.locks.is_empty()).then_some(4));
-        let hash = Blake2s256::digest(&state);
-        hash.first_chunk().copied().filter(|_| !state.is_empty())
+        let withdrawals = self
+            .valid(log, Invite)
+            .filter(|invitation| invitation.is_negative());
+        state.extend(withdrawals.flat_map(|withdrawal| withdrawal.id));
+        if !self.locks.is_empty() {
+            state.push(4);
+        }
+        if state.is_empty() {
+            return None;
+        }
+        Blake2s256::digest(&state).first_chunk().copied()
     }
 }

@@ -257,7 +257,7 @@ fn revoked_master_keeps_only_what_another_master_signed() {
         (&own_return, "sleepy"),
     ]);
     assert_eq!(
-        Vec::from_iter(trust.view.holders.keys()),
+        trust.view.holders.keys().collect::<Vec<_>>(),
         [&name("mars"), &name("sleepy")]
     );
     assert!(!trust.may_sign(&public("sleepy")) && trust.may_sign(&public("happy")));
@@ -441,7 +441,7 @@ proptest! {
 
     #[test]
     fn view_is_independent_of_arrival_order_and_restarts(
-        (one, other) in any_statements().prop_flat_map(|it| (Just(it.clone()), Just(it).prop_shuffle())),
+        (one, other) in any_statements().prop_flat_map(|statements| (Just(statements.clone()), Just(statements).prop_shuffle())),
     ) {
         let fill = |statements: Vec<Statement>, restarts: bool| {
             let mut trust = stored(Vec::new());
@@ -454,7 +454,7 @@ proptest! {
                     merge(&mut trust);
                 }
             }
-            (trust.view.hash(), trust.view.excluded.clone(), Vec::from_iter(trust.shared()), trust.latest)
+            (trust.view.hash(), trust.view.excluded.clone(), trust.shared().collect::<Vec<_>>(), trust.latest)
         };
         prop_assert_eq!(fill(one, false), fill(other, true));
     }

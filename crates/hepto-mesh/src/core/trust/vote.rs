@@ -56,7 +56,9 @@ pub fn count(log: &Log) -> Outcome {
         }
         if motions.len() == pending {
             let losers = losers(&ballots);
-            let upheld = motions.iter().filter(|it| losers.contains(&it.target));
+            let upheld = motions
+                .iter()
+                .filter(|motion| losers.contains(&motion.target));
             outcome.upheld.extend(upheld.map(|motion| motion.id));
             outcome.excluded.extend(losers);
         }
@@ -72,10 +74,12 @@ pub fn disputes(log: &Log, upheld: &BTreeSet<DecisionId>) -> BTreeSet<[Key; 2]> 
             .filter_map(|id| log.get(StatementKind::Revoke, id))
     };
     let is_revoked_only_by = |target: &Key, author: &Key| {
-        let mut own = revocations().filter(|it| it.content.subject == *target);
-        own.all(|it| it.tail.origin == Some(short_digest(author)))
+        let mut own = revocations().filter(|revocation| revocation.content.subject == *target);
+        own.all(|revocation| revocation.tail.origin == Some(short_digest(author)))
     };
-    let targets: BTreeSet<Key> = revocations().map(|it| it.content.subject).collect();
+    let targets: BTreeSet<Key> = revocations()
+        .map(|revocation| revocation.content.subject)
+        .collect();
     let pairs = targets
         .iter()
         .flat_map(|one| targets.range(..*one).map(|other| [*other, *one]));
@@ -91,16 +95,18 @@ fn motions(log: &Log) -> Vec<Motion> {
     let signers = log.decisions().flat_map(|decision| decision.signers());
     let signers: BTreeSet<&Key> = signers.map(|(key, _)| key).collect();
     let revocations = log.of_kind(StatementKind::Revoke);
-    let revocations =
-        revocations.filter(|it| !it.is_legacy() && signers.contains(&it.content.subject));
+    let revocations = revocations.filter(|revocation| {
+        !revocation.is_legacy() && signers.contains(&revocation.content.subject)
+    });
     revocations
         .map(|revocation| {
             let target = revocation.content.subject;
             let lifts = log.of_kind(StatementKind::Accept);
-            let lifts = lifts
-                .filter(|it| it.tail.lifts == Some(revocation.id) && it.content.subject == target);
+            let lifts = lifts.filter(|accept| {
+                accept.tail.lifts == Some(revocation.id) && accept.content.subject == target
+            });
             let lifters: BTreeSet<Key> = lifts
-                .flat_map(|it| it.signers())
+                .flat_map(|accept| accept.signers())
                 .map(|(key, _)| *key)
                 .collect();
             let voters = revocation.signers().map(|(key, role)| (*key, role));
@@ -142,7 +148,8 @@ fn losers(ballots: &Ballots) -> BTreeSet<Key> {
         found
     };
     let top = ballots.keys().filter(|target| is_top(target));
-    let transitive: BTreeMap<Key, BTreeSet<Key>> = top.map(|it| (*it, accusers(it))).collect();
+    let transitive: BTreeMap<Key, BTreeSet<Key>> =
+        top.map(|master| (*master, accusers(master))).collect();
     let is_source = |target: &Key| {
         let mut accusers = transitive[target].iter();
         accusers.all(|accuser| transitive[accuser].contains(target))
