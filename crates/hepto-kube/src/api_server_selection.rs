@@ -79,7 +79,12 @@ async fn first_ready(context: &Context, endpoints: &[SocketAddr]) -> Result<Sock
     let mut endpoints = endpoints.to_vec();
     let now = Instant::now();
     context.state.read(|state| {
-        endpoints.sort_by_key(|it| state.demoted.get(it).is_some_and(|until| now < *until));
+        endpoints.sort_by_key(|endpoint| {
+            state
+                .demoted
+                .get(endpoint)
+                .is_some_and(|until| now < *until)
+        });
     });
     for endpoint in endpoints {
         let error = match check_ready(&context.client_for([endpoint])).await {

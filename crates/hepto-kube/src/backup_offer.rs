@@ -22,9 +22,11 @@ impl Offer {
     pub(crate) fn of(node: &core::Node) -> Offer {
         let space = node.annotations().get(SPACE_ANNOTATION);
         let directories = node.annotations().get(INCLUDE_ANNOTATION);
-        let directories = directories.and_then(|it| serde_json::from_str(it).ok());
+        let directories = directories.and_then(|json| serde_json::from_str(json).ok());
         Offer {
-            space: space.and_then(|it| it.parse().ok()).unwrap_or_default(),
+            space: space
+                .and_then(|space| space.parse().ok())
+                .unwrap_or_default(),
             directories: directories.unwrap_or_default(),
         }
     }

@@ -92,7 +92,7 @@ pub async fn minor_version(client: &Client) -> Result<Option<u32>, Error> {
     let version = client.apiserver_version().await?.git_version;
     let minor = version
         .strip_prefix("v1.")
-        .and_then(|it| it.split_once('.'));
+        .and_then(|rest| rest.split_once('.'));
     Ok(minor.and_then(|(minor, _)| minor.parse().ok()))
 }
 

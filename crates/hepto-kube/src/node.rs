@@ -61,7 +61,11 @@ impl NodeExt for Node {
     }
 
     fn is_unreachable(&self) -> bool {
-        let mut conditions = self.status.iter().flat_map(|it| &it.conditions).flatten();
+        let mut conditions = self
+            .status
+            .iter()
+            .flat_map(|status| &status.conditions)
+            .flatten();
         conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
     }
 }

@@ -133,7 +133,7 @@ async fn bound_volume(client: &Client, claim: &str) -> kube::Result<Option<Persi
     match claims
         .get_opt(name)
         .await?
-        .and_then(|it| it.spec?.volume_name)
+        .and_then(|object| object.spec?.volume_name)
     {
         Some(name) => Api::all(client.clone()).get_opt(&name).await,
         None => Ok(None),
@@ -145,7 +145,7 @@ fn pods_by_claim(pods: &[Pod]) -> Users {
     for pod in pods.iter().filter(|pod| !has_finished(pod)) {
         let namespace = pod.namespace().unwrap_or_default();
         let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
-        for source in volumes.filter_map(|it| it.persistent_volume_claim.as_ref()) {
+        for source in volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
             let claim = format!("{namespace}/{}", source.claim_name);
             users.entry(claim).or_default().insert(qualified_name(pod));
         }
@@ -156,7 +156,11 @@ fn pods_by_claim(pods: &[Pod]) -> Users {
 fn local_volumes(objects: &[PersistentVolume], node: &str, users: &Users) -> Volumes {
     // An `Available` volume has never been claimed, and holds no data of the cluster.
     let has_data = |object: &&PersistentVolume| {
-        object.status.as_ref().and_then(|it| it.phase.as_deref()) != Some("Available")
+        object
+            .status
+            .as_ref()
+            .and_then(|status| status.phase.as_deref())
+            != Some("Available")
     };
     let volume = |object: &PersistentVolume| {
         let spec = object.spec.as_ref()?;
@@ -165,7 +169,7 @@ fn local_volumes(objects: &[PersistentVolume], node: &str, users: &Users) -> Vol
             .as_ref()
             .and_then(|affinity| affinity.required.as_ref());
         let claim = spec.claim_ref.as_ref();
-        let claim = claim.and_then(|it| it.namespace.as_ref().zip(it.name.as_ref()));
+        let claim = claim.and_then(|claim| claim.namespace.as_ref().zip(claim.name.as_ref()));
         let name = match claim {
             Some((namespace, name)) => format!("{namespace}/{name}"),
             None => object.name_any(),
@@ -243,7 +247,7 @@ mod tests {
             json!({ "metadata": { "name": "nfs" }, "spec": { "nfs": {} } }),
             unclaimed,
         ];
-        let objects = objects.map(|it| from_value(it).unwrap());
+        let objects = objects.map(|object| from_value(object).unwrap());
         let volumes = local_volumes(&objects, "venus", &BTreeMap::new());
         let names: Vec<&String> = volumes.keys().collect();
         assert_eq!(names, ["blog/csi", "blog/field", "blog/hostname"]);
@@ -259,7 +263,7 @@ mod tests {
             })
         };
         let pods = [pod("db-0", "Running"), pod("backup", "Succeeded")];
-        let users = pods_by_claim(&pods.map(|it| from_value(it).unwrap()));
+        let users = pods_by_claim(&pods.map(|pod| from_value(pod).unwrap()));
         let objects = [from_value(volume("data", &[term(HOSTNAME, &["venus"])])).unwrap()];
         let expected = Volume {
             path: Some("/data".into()),

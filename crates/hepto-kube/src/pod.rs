@@ -13,7 +13,10 @@ pub fn qualified_name(pod: &Pod) -> String {
 
 /// Returns whether all containers have exited for good.
 pub fn has_finished(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
+    let phase = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 

@@ -71,7 +71,10 @@ impl Subject {
         let name = subject["name"].as_str()?;
         let words = match subject["kind"].as_str()? {
             "ServiceAccount" => vec![subject["namespace"].as_str().or(binding_namespace)?, name],
-            "User" => Vec::from_iter(name.strip_prefix("system:serviceaccount:")?.split(':')),
+            "User" => name
+                .strip_prefix("system:serviceaccount:")?
+                .split(':')
+                .collect::<Vec<_>>(),
             _ if matches!(name, "system:authenticated" | "system:serviceaccounts") => Vec::new(),
             _ => vec![name.strip_prefix("system:serviceaccounts:")?],
         };
@@ -118,7 +121,9 @@ fn elements(array: &Value) -> impl Iterator<Item = &Value> + Clone {
 fn has_any(list: &Value, wanted: &[&str]) -> bool {
     elements(list).filter_map(Value::as_str).any(|entry| {
         let subresource = entry.strip_prefix('*');
-        let is_match = |name: &&str| subresource.map_or(*name == entry, |it| name.ends_with(it));
+        let is_match = |name: &&str| {
+            subresource.map_or(*name == entry, |subresource| name.ends_with(subresource))
+        };
         wanted.iter().any(is_match)
     })
 }
@@ -151,7 +156,9 @@ impl Rbac {
     pub fn add_binding(&mut self, binding: &Value) {
         let namespace = binding["metadata"]["namespace"].as_str();
         let subjects = elements(&binding["subjects"]);
-        let subjects = Vec::from_iter(subjects.filter_map(|it| Subject::parse(it, namespace)));
+        let subjects: Vec<_> = subjects
+            .filter_map(|subject| Subject::parse(subject, namespace))
+            .collect();
         if subjects.is_empty() {
             return;
         }
@@ -222,7 +229,7 @@ mod tests {
             ("Group", "system:authenticated", true),
         ] {
             let subject = Subject::parse(&json!({ "kind": kind, "name": name }), Some("blog"));
-            let is_found = subject.is_some_and(|it| it.includes("blog", "ci"));
+            let is_found = subject.is_some_and(|subject| subject.includes("blog", "ci"));
             assert_eq!(is_found, expected, "{kind} {name}");
         }
     }

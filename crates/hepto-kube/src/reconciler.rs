@@ -107,7 +107,12 @@ fn record_failure<R: Reconciler>(context: &Context, error: &R::Error, is_persist
     let Some(error) = R::diagnostic(error) else {
         return;
     };
-    let was_persistent = |state: &State| state.failures.get(R::NAME).map(|it| it.is_persistent);
+    let was_persistent = |state: &State| {
+        state
+            .failures
+            .get(R::NAME)
+            .map(|failure| failure.is_persistent)
+    };
     if is_persistent && context.state.read(was_persistent) != Some(true) {
         log!(WARN, error, why);
     }

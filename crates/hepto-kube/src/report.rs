@@ -46,11 +46,15 @@ pub struct Report {
 impl Report {
     pub(crate) fn new(state: &State) -> Report {
         let nodes = || state.cached_nodes().iter();
-        let zones = nodes().filter_map(|it| Some((it.name().into(), it.zone()?.into())));
+        let zones = nodes().filter_map(|node| Some((node.name().into(), node.zone()?.into())));
         let others = nodes().filter(|node| node.name() != state.target.node);
-        let paused = others.filter_map(|it| Some((it.name().into(), paused_since(it)?)));
-        let persistent = state.failures.values().filter(|it| it.is_persistent);
-        let mut problems: Vec<Diagnostic> = persistent.map(|it| it.error.clone()).collect();
+        let paused = others.filter_map(|other| Some((other.name().into(), paused_since(other)?)));
+        let persistent = state
+            .failures
+            .values()
+            .filter(|failure| failure.is_persistent);
+        let mut problems: Vec<Diagnostic> =
+            persistent.map(|failure| failure.error.clone()).collect();
         // Some controllers share a message.
         problems.dedup();
         Report {
@@ -70,9 +74,9 @@ fn registration(state: &State) -> Registration {
         Registration::Unregistered
     } else if Uncordon::input(state) {
         let failure = state.failures.get(Uncordon::NAME);
-        Registration::Cordoned(failure.map(|it| it.error.clone()))
+        Registration::Cordoned(failure.map(|failure| failure.error.clone()))
     } else if state.target.role == Role::Agent
-        && state.own_node().is_some_and(|it| it.is_unreachable())
+        && state.own_node().is_some_and(|node| node.is_unreachable())
     {
         Registration::NoHeartbeat
     } else {

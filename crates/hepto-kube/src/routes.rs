@@ -108,12 +108,14 @@ pub fn parents(route: &Value) -> Vec<Parent<'_>> {
     let own_namespace = text(&route["metadata"]["namespace"]);
     let references = items(&route["spec"]["parentRefs"]).iter();
     let gateways = references.filter(|reference| has_kind(reference, "Gateway"));
-    Vec::from_iter(gateways.map(|reference| Parent {
-        namespace: reference["namespace"].as_str().unwrap_or(own_namespace),
-        name: text(&reference["name"]),
-        section: reference["sectionName"].as_str(),
-        port: reference["port"].as_u64(),
-    }))
+    gateways
+        .map(|reference| Parent {
+            namespace: reference["namespace"].as_str().unwrap_or(own_namespace),
+            name: text(&reference["name"]),
+            section: reference["sectionName"].as_str(),
+            port: reference["port"].as_u64(),
+        })
+        .collect()
 }
 
 /// Whether a pod or a route exists only for an HTTP-01 challenge of cert-manager.
@@ -135,7 +137,7 @@ fn of_ingress(spec: &Value) -> Vec<Route> {
             Route {
                 host: text(&rule["host"]).into(),
                 path: path.into(),
-                backends: Vec::from_iter(backend),
+                backends: backend.into_iter().collect(),
             }
         };
         if rule["http"].is_null() {
@@ -150,11 +152,14 @@ fn of_ingress(spec: &Value) -> Vec<Route> {
 
 fn of_http_route(route: &Value, gateways: &[Value]) -> Vec<Route> {
     let parents = parents(route);
-    let mut hosts = Vec::from_iter(items(&route["spec"]["hostnames"]).iter().map(text));
+    let mut hosts: Vec<_> = items(&route["spec"]["hostnames"])
+        .iter()
+        .map(text)
+        .collect();
     if parents.is_empty() {
         return Vec::new();
     } else if hosts.is_empty() {
-        let listeners = parents.iter().flat_map(|it| it.listeners(gateways));
+        let listeners = parents.iter().flat_map(|parent| parent.listeners(gateways));
         hosts.extend(listeners.filter_map(|listener| listener["hostname"].as_str()));
         // Such listeners of hepto-node's Gateway only load certificates.
         hosts.retain(|host| !host.ends_with(".invalid"));
@@ -189,16 +194,24 @@ fn for_hosts(hosts: &[&str], path: &str, references: &Value) -> Vec<Route> {
         service: text(&reference["name"]).into(),
         port: reference["port"].clone(),
     };
-    let backends = Vec::from_iter(items(references).iter().filter(is_used).map(backend));
+    let backends: Vec<_> = items(references)
+        .iter()
+        .filter(is_used)
+        .map(backend)
+        .collect();
     let hosts = if hosts.is_empty() { &[""] } else { hosts };
     // The API server does not validate the rule of an IngressRoute.
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-.*".contains(&byte);
     let is_host = |host: &&&str| host.len() <= 253 && host.bytes().all(is_allowed);
-    Vec::from_iter(hosts.iter().filter(is_host).map(|host| Route {
-        host: host.to_ascii_lowercase(),
-        path: path.into(),
-        backends: backends.clone(),
-    }))
+    hosts
+        .iter()
+        .filter(is_host)
+        .map(|host| Route {
+            host: host.to_ascii_lowercase(),
+            path: path.into(),
+            backends: backends.clone(),
+        })
+        .collect()
 }
 
 /// Returns the arguments of a matcher in one of Traefik's rules, except where it is negated.
@@ -231,15 +244,18 @@ mod tests {
         let object = json!({ "metadata": { "namespace": "blog" }, "spec": spec });
         let describe = |route: Route| {
             let backends = route.backends.iter();
-            let backends = backends.map(|it| format!(" {}:{}", it.service, it.port));
+            let backends = backends.map(|backend| format!(" {}:{}", backend.service, backend.port));
             format!(
                 "{}{}{}",
                 route.host,
                 route.path,
-                String::from_iter(backends)
+                backends.collect::<String>()
             )
         };
-        Vec::from_iter(kind.routes(&object, gateways).into_iter().map(describe))
+        kind.routes(&object, gateways)
+            .into_iter()
+            .map(describe)
+            .collect()
     }
 
     #[test]

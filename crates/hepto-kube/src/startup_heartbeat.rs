@@ -67,7 +67,7 @@ fn heartbeat_patch(node: &Node, now: Timestamp) -> Option<Value> {
     node.spec.as_ref()?.pod_cidr.as_ref()?;
     let mut conditions = node.status.as_ref()?.conditions.clone()?;
     let mut all = conditions.iter_mut();
-    let ready = all.find(|it| means_ready(&it.type_, &it.status))?;
+    let ready = all.find(|condition| means_ready(&condition.type_, &condition.status))?;
     ready.last_heartbeat_time = Some(Time(now));
     Some(json!({
         "metadata": { "resourceVersion": node.metadata.resource_version },

@@ -15,15 +15,16 @@ pub fn validity(der: &[u8]) -> Option<Range<SystemTime>> {
 fn read_validity(certificate: BERReader<'_, '_>) -> ASN1Result<Range<SystemTime>> {
     certificate.read_sequence(|certificate| {
         let validity = certificate.next().read_sequence(|fields| {
-            fields
-                .read_optional(|version| version.read_tagged(Tag::context(0), |it| it.read_u8()))?;
+            fields.read_optional(|version| {
+                version.read_tagged(Tag::context(0), |version| version.read_u8())
+            })?;
             for _ in ["serialNumber", "signature", "issuer"] {
                 fields.next().read_der()?;
             }
             let validity = fields
                 .next()
                 .read_sequence(|times| Ok(time(times.next())?..time(times.next())?))?;
-            while fields.read_optional(|it| it.read_der())?.is_some() {}
+            while fields.read_optional(|field| field.read_der())?.is_some() {}
             Ok(validity)
         })?;
         for _ in ["signatureAlgorithm", "signatureValue"] {

@@ -205,7 +205,9 @@ impl<'a> Group<'a> {
 
     fn query_changes(&mut self) {
         let volumes = self.volumes.iter();
-        let cursors = Vec::from_iter(volumes.map(|volume| (&*volume.path, volume.cache.cursor)));
+        let cursors: Vec<_> = volumes
+            .map(|volume| (&*volume.path, volume.cache.cursor))
+            .collect();
         let changes = self.freeze.changes(&cursors);
         for (volume, changes) in self.volumes.iter_mut().zip(changes) {
             volume.changes = changes;

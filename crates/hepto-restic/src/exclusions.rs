@@ -72,7 +72,7 @@ pub(crate) fn is_cache_tag(name: &OsStr) -> bool {
 
 fn normalize(pattern: &str) -> Option<String> {
     let parts = pattern.split('/').filter(|part| !matches!(*part, "" | "."));
-    let parts = Vec::from_iter(parts);
+    let parts: Vec<_> = parts.collect();
     let is_invalid = pattern.len() > MAX_PATTERN_BYTES
         || pattern.contains("**")
         || pattern.contains(char::is_control)

@@ -71,7 +71,9 @@ pub fn salvage(
     let packs = salvage.scan()?;
     let tree = salvage.rewrite(&decode_snapshot(&json)?, Path::new(""), 0)?;
     let paths = salvage.lost.iter();
-    let lost = Vec::from_iter(paths.map(|it| it.strip_prefix(SNAPSHOT_ROOT).unwrap_or(it).into()));
+    let lost: Vec<_> = paths
+        .map(|path| path.strip_prefix(SNAPSHOT_ROOT).unwrap_or(path).into())
+        .collect();
     let tree = match tree {
         Some(tree) if !lost.contains(&PathBuf::new()) => tree,
         _ => return Err(Error::Damaged("the volume's directory is lost".into())),
@@ -148,7 +150,11 @@ impl Salvage<'_> {
 
     /// Copies the intact blobs of a damaged pack, of which `size` bytes exist.
     fn repack(&mut self, pack: &IndexPack, size: u32) -> Result<()> {
-        for blob in pack.blobs.iter().filter(|it| it.offset + it.length <= size) {
+        for blob in pack
+            .blobs
+            .iter()
+            .filter(|blob| blob.offset + blob.length <= size)
+        {
             let stored = read_range(self.source, &pack.id, blob.offset, blob.length);
             let verified = stored.and_then(|stored| {
                 self.decoder

@@ -256,15 +256,14 @@ impl Tracker {
             .retain(|_, seen| now < *seen + TAG_RETENTION);
         let volumes = record.assignments().filter(|volume| !volume.is_purged());
         let primaries = volumes.clone().map(|volume| &volume.primary);
-        let targets = Vec::from_iter(primaries.chain(self.targets.keys()));
-        let holders = Vec::from_iter(
-            targets
-                .iter()
-                .copied()
-                .chain(volumes.flat_map(|volume| &volume.backup_nodes)),
-        );
+        let targets: Vec<_> = primaries.chain(self.targets.keys()).collect();
+        let holders: Vec<_> = targets
+            .iter()
+            .copied()
+            .chain(volumes.flat_map(|volume| &volume.backup_nodes))
+            .collect();
         let hosts = self.containers.keys().map(|container| &container.node);
-        let nodes = BTreeSet::from_iter(holders.iter().copied().chain(hosts));
+        let nodes: BTreeSet<_> = holders.iter().copied().chain(hosts).collect();
         let revision = revision(&record.images);
         let list = |node: &String| {
             let is_target = targets.contains(&node);
@@ -272,8 +271,9 @@ impl Tracker {
                 .containers
                 .keys()
                 .filter(|container| container.node == *node && !is_target);
-            let scheduled =
-                BTreeSet::from_iter(containers.map(|container| container.image.clone()));
+            let scheduled: BTreeSet<_> = containers
+                .map(|container| container.image.clone())
+                .collect();
             let mut images = record.images.clone();
             images.retain(|name, image| {
                 holders.contains(&node) || scheduled.contains(name) || image.usage == Usage::Pause
@@ -345,7 +345,7 @@ async fn resolve(
     {
         images.entry(helper).or_insert(Image::new(Usage::Helper));
     }
-    let primaries = Vec::from_iter(primaries.iter().map(String::as_str));
+    let primaries: Vec<_> = primaries.iter().map(String::as_str).collect();
     let mut sources = BTreeMap::from([(primaries[0], Vec::new())]);
     for name in images.keys().take(2 * MAX_IMAGES) {
         let source = inventory.source(name, &primaries).unwrap_or(primaries[0]);

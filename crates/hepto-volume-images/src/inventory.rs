@@ -141,7 +141,7 @@ pub fn merge(old: &Images, mut current: Images, now: Timestamp) -> Images {
         let new = current.entry(name.clone()).or_insert(Image::new(usage));
         new.resolved = new.resolved.take().or(image.resolved.clone());
     }
-    let mut ranked = Vec::from_iter(current);
+    let mut ranked: Vec<_> = current.into_iter().collect();
     let mut kept = Images::new();
     ranked.sort_by_key(|(_, image)| Reverse(image.usage));
     for (name, image) in ranked {

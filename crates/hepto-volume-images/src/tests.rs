@@ -294,7 +294,9 @@ fn lists_last_as_long_as_the_backups_and_other_nodes_get_only_what_they_run() {
         let lists = tracker
             .lists(&record, Duration::from_secs(seconds))
             .into_values();
-        Vec::from_iter(lists.map(|list| (list.images.len(), list.is_target)))
+        lists
+            .map(|list| (list.images.len(), list.is_target))
+            .collect::<Vec<_>>()
     };
     assert_eq!(
         summary(Lifecycle::Bound, 0),

@@ -44,11 +44,11 @@ pub(super) fn versioned_kind(object: &Value) -> String {
 
 /// Fails if there are any.
 fn refuse_kinds<'a>(objects: impl Iterator<Item = &'a Value>) -> Result<(), Diagnostic> {
-    let kinds = BTreeSet::from_iter(objects.map(versioned_kind));
+    let kinds: BTreeSet<_> = objects.map(versioned_kind).collect();
     if kinds.is_empty() {
         return Ok(());
     }
-    let kinds = Vec::from_iter(kinds).join(", ");
+    let kinds = kinds.into_iter().collect::<Vec<_>>().join(", ");
     Err(diagnostic!(E_OBJECTS_REFUSED::missing_kind, kinds))
 }
 
@@ -267,7 +267,7 @@ impl<'a> Restore<'a> {
             .export
             .objects
             .iter()
-            .filter(|it| self.rules.includes(it))
+            .filter(|object| self.rules.includes(object))
         {
             result = result.and(self.hand_back(saved).await.map_err(rejected(saved)));
         }

@@ -60,7 +60,7 @@ pub fn plan<'a>(export: &'a Export, live: &'a Live, rules: Rules) -> Vec<(Action
     let objects = objects
         .filter(|saved| pending_release(saved).is_none())
         .filter(is_planned);
-    let keys = Vec::from_iter(objects.clone().map(Object::key));
+    let keys: Vec<_> = objects.clone().map(Object::key).collect();
     let mut changes = Vec::new();
     for newer in live
         .exported()
@@ -79,7 +79,10 @@ pub fn plan<'a>(export: &'a Export, live: &'a Live, rules: Rules) -> Vec<(Action
     }
     // Helm has later revisions than the export, or those of another installation.
     let has_moved_on = |name| {
-        let mut records = live.objects.iter().filter(|it| release(it) == Some(name));
+        let mut records = live
+            .objects
+            .iter()
+            .filter(|object| release(object) == Some(name));
         records.any(|record| {
             let mut saved = export.objects.iter();
             !saved.any(|saved| saved.name() == record.name() && saved["data"] == record["data"])

@@ -94,8 +94,14 @@ impl Resources {
     fn add_group(&mut self, document: &Value) {
         let group = document.name();
         let versions = document.items("/versions");
-        let is_stale = versions.iter().any(|it| it["freshness"] == "Stale");
-        if is_stale && versions.iter().all(|it| it.items("/resources").is_empty()) {
+        let is_stale = versions
+            .iter()
+            .any(|version| version["freshness"] == "Stale");
+        if is_stale
+            && versions
+                .iter()
+                .all(|version| version.items("/resources").is_empty())
+        {
             // The metrics APIs store nothing, and are often unavailable.
             if !group.ends_with("metrics.k8s.io") {
                 self.unavailable_groups.push(group.into());

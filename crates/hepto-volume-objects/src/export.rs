@@ -66,7 +66,10 @@ impl Export {
         let mut failure = None;
         for (kind, error) in &live.unreadable {
             let objects = previous.iter().flat_map(|export| &export.objects);
-            let objects = Vec::from_iter(objects.filter(|it| is_of_kind(it, kind)).cloned());
+            let objects: Vec<_> = objects
+                .filter(|object| is_of_kind(object, kind))
+                .cloned()
+                .collect();
             if !objects.is_empty() || !live.unavailable_groups.contains(kind) {
                 self.objects.extend(objects);
                 self.omitted.unreadable_kinds.insert(kind.clone());

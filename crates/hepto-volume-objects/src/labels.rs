@@ -85,7 +85,10 @@ fn parse(text: &str) -> Option<Requirement> {
     if operator.ends_with("in") {
         operand = operand.strip_prefix('(')?.strip_suffix(')')?;
     }
-    let values = Vec::from_iter(operand.split(',').map(|value| value.trim().to_owned()));
+    let values: Vec<_> = operand
+        .split(',')
+        .map(|value| value.trim().to_owned())
+        .collect();
     let is_valid = values
         .iter()
         .all(|value| value.chars().all(is_name_character));

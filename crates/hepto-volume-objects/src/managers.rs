@@ -41,11 +41,13 @@ pub struct Manager {
 /// Fails if any of them would undo a rollback.
 pub fn check_suspended(managers: &BTreeSet<Manager>) -> Result<(), Diagnostic> {
     let active = managers.iter().filter(|manager| manager.suspend.is_some());
-    let names = Vec::from_iter(active.clone().map(|manager| &*manager.name));
+    let names: Vec<_> = active.clone().map(|manager| &*manager.name).collect();
     if names.is_empty() {
         return Ok(());
     }
-    let commands = Vec::from_iter(active.filter_map(|manager| manager.suspend.as_deref()));
+    let commands: Vec<_> = active
+        .filter_map(|manager| manager.suspend.as_deref())
+        .collect();
     let managers = names.join(" and ");
     let command = commands.join(" && ");
     Err(diagnostic!(E_OBJECTS_MANAGED::active, managers, command))
@@ -76,8 +78,8 @@ impl Managers {
             }
         }
         let saved = export.objects.iter();
-        let saved = saved.filter(|it| KINDS.contains(&(it.group(), it.text("/kind"))));
-        let saved = Vec::from_iter(saved.cloned());
+        let saved = saved.filter(|saved| KINDS.contains(&(saved.group(), saved.text("/kind"))));
+        let saved: Vec<_> = saved.cloned().collect();
         for mut object in saved.clone() {
             if all.iter().all(|other| other.key() != object.key()) {
                 suspension::suspend(&mut object);
@@ -97,7 +99,7 @@ impl Managers {
 
     /// Returns what must not run while the object differs from its source.
     pub fn of(&self, object: &Value) -> BTreeSet<Manager> {
-        let mut found = BTreeSet::from_iter(addon(object));
+        let mut found: BTreeSet<_> = addon(object).into_iter().collect();
         for mut manager in self.direct(object) {
             found.insert(describe(manager));
             found.extend(self.application_set(manager));
@@ -120,9 +122,12 @@ impl Managers {
 
     /// A person's suspension takes the field over, so the backup may be the only evidence.
     fn has_suspend_in_git(&self, manager: &Value) -> bool {
-        let saved = self.saved.iter().filter(|it| it.key() == manager.key());
+        let saved = self
+            .saved
+            .iter()
+            .filter(|saved| saved.key() == manager.key());
         let versions = saved.chain([manager]);
-        let mut entries = versions.flat_map(|it| it.items("/metadata/managedFields"));
+        let mut entries = versions.flat_map(|version| version.items("/metadata/managedFields"));
         entries.any(|entry| {
             entry["manager"] == "kustomize-controller"
                 && entry["fieldsV1"]["f:spec"].get("f:suspend").is_some()
@@ -157,7 +162,7 @@ impl Managers {
     pub fn itself(&self, object: &Value) -> Option<Manager> {
         self.objects
             .iter()
-            .find(|it| it.key() == object.key() && it["kind"] != APPLICATION_SET)
+            .find(|other| other.key() == object.key() && other["kind"] != APPLICATION_SET)
             .map(describe)
     }
 

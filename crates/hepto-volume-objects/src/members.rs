@@ -98,9 +98,10 @@ impl Vertex<'_> {
 impl<'a> Graph<'a> {
     /// Follows the references between these objects.
     pub fn new(objects: impl Iterator<Item = &'a Value>) -> Graph<'a> {
-        let all = Vec::from_iter(objects);
+        let all: Vec<_> = objects.into_iter().collect();
         let mut selectable = all.clone();
-        selectable.retain(|it| it.built_in_kind() == CLAIM || pod_template(it).is_some());
+        selectable
+            .retain(|object| object.built_in_kind() == CLAIM || pod_template(object).is_some());
         let mut vertices = BTreeMap::<String, Vertex>::new();
         for &object in &all {
             let owners = object.owners().iter();
@@ -184,7 +185,7 @@ impl<'a> Graph<'a> {
     /// which only a part is selected.
     fn groups(&self, selected: &BTreeSet<String>, adds_workloads: bool) -> BTreeSet<String> {
         let vertices = selected.iter().filter_map(|title| self.0.get(title));
-        let mut names = BTreeSet::from_iter(vertices.flat_map(Vertex::group_names));
+        let mut names: BTreeSet<_> = vertices.flat_map(Vertex::group_names).collect();
         if !adds_workloads {
             for (title, vertex) in &self.0 {
                 if vertex.is_workload && vertex.owners.is_empty() && !selected.contains(title) {
@@ -200,9 +201,9 @@ impl<'a> Graph<'a> {
     fn dependents(&self, titles: &BTreeSet<String>) -> BTreeSet<String> {
         let mut all = self.select(|_, vertex| {
             let targets = vertex.targets.iter();
-            let served =
-                targets.filter(|it| self.is_endpoint(it) || it.starts_with("ServiceAccount/"));
-            let served = BTreeSet::from_iter(served.cloned());
+            let served = targets
+                .filter(|target| self.is_endpoint(target) || target.starts_with("ServiceAccount/"));
+            let served: BTreeSet<_> = served.cloned().collect();
             !vertex.is_workload && !served.is_empty() && served.is_subset(titles)
         });
         let vertices = titles.iter().filter_map(|title| self.0.get(title));

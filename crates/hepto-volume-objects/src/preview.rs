@@ -182,8 +182,12 @@ impl Restore<'_> {
     pub async fn verify(&self, preview: &Preview) -> Result<(), Diagnostic> {
         if !preview.managers.is_empty() {
             let managers = Managers::read(self.storage, &self.resources, self.export).await?;
-            let is_known =
-                |it: &Manager| preview.managers.iter().any(|known| known.name == it.name);
+            let is_known = |manager: &Manager| {
+                preview
+                    .managers
+                    .iter()
+                    .any(|known| known.name == manager.name)
+            };
             let mut resumed = managers.all().into_iter().filter(is_known);
             if let Some(manager) = resumed.find(|manager| manager.suspend.is_some()) {
                 return Err(diagnostic!(
@@ -193,8 +197,16 @@ impl Restore<'_> {
             }
         }
         let pods = |workload: &Value| workload["spec"]["template"]["spec"].clone();
-        for saved in self.export.objects.iter().filter(|it| it.is_workload()) {
-            let current = self.live.find(saved).filter(|it| pods(it) != pods(saved));
+        for saved in self
+            .export
+            .objects
+            .iter()
+            .filter(|object| object.is_workload())
+        {
+            let current = self
+                .live
+                .find(saved)
+                .filter(|object| pods(object) != pods(saved));
             if preview.reverted.contains(&saved.title())
                 && let Some(current) = current
             {

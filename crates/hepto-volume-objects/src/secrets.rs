@@ -34,7 +34,9 @@ pub fn regenerated<'a>(
         );
         saved.built_in_kind() == "Secret" && has_password && used.contains(&saved.title())
     });
-    let changed =
-        secrets.filter_map(|saved| live.find(saved).filter(|it| it["data"] != saved["data"]));
+    let changed = secrets.filter_map(|saved| {
+        live.find(saved)
+            .filter(|object| object["data"] != saved["data"])
+    });
     changed.filter(|secret| is_recreated(secret)).collect()
 }

@@ -30,7 +30,7 @@ fn rules(is_reverting: bool) -> Rules<'static> {
 
 /// Takes `API_VERSION KIND NAME`, and the other fields.
 fn object(identity: &str, mut fields: Value) -> Value {
-    let parts = Vec::from_iter(identity.split(' '));
+    let parts: Vec<_> = identity.split(' ').collect();
     fields["apiVersion"] = parts[0].into();
     fields["kind"] = parts[1].into();
     fields["metadata"]["name"] = parts[2].into();
@@ -96,7 +96,12 @@ fn export_has_what_no_controller_recreates_in_order_of_creation() {
             json!({ "spec": { "clusterIP": "10.43.0.9", "selector": {} } }),
         ),
     ]);
-    let titles = Vec::from_iter(export.objects.iter().map(Object::title)).join(" ");
+    let titles = export
+        .objects
+        .iter()
+        .map(Object::title)
+        .collect::<Vec<_>>()
+        .join(" ");
     assert_eq!(
         titles,
         "Endpoints/external Secret/generated Service/headless Service/web Job/db Deployment/web"
@@ -134,7 +139,9 @@ fn revert_deletes_newer_objects_except_those_that_hold_data() {
     ]);
     let summary = |reverts| {
         let changes = plan(&export, &now, rules(reverts)).into_iter();
-        Vec::from_iter(changes.map(|(action, object)| format!("{action:?} {}", object.name())))
+        changes
+            .map(|(action, object)| format!("{action:?} {}", object.name()))
+            .collect::<Vec<_>>()
             .join(", ")
     };
     assert_eq!(
@@ -167,7 +174,9 @@ fn only_replica_sets_that_run_another_template_are_outdated() {
         ("apps/v1 ReplicaSet upgraded", set("3", 1)),
     ]);
     assert_eq!(
-        Vec::from_iter(outdated_replica_sets(&now, rules(true)).map(Object::name)),
+        outdated_replica_sets(&now, rules(true))
+            .map(Object::name)
+            .collect::<Vec<_>>(),
         ["upgraded"]
     );
 }

@@ -52,7 +52,11 @@ fn home<'a>(
 fn released_volumes(view: &View, deleted: &[&Assignment]) -> Vec<String> {
     let descriptions = view.cluster.volumes.iter().filter_map(|(uid, local)| {
         let id = VolumeId::of_claim(uid);
-        let claim = deleted.iter().find(|it| it.id() == id)?.volume.name();
+        let claim = deleted
+            .iter()
+            .find(|assignment| assignment.id() == id)?
+            .volume
+            .name();
         let name = retained_volume(&local.manifest)?;
         Some(format!("{name} ({claim}, on {})", local.node.as_ref()?))
     });
@@ -114,11 +118,10 @@ impl Admin {
         };
         let mut preview = match export {
             Some(export) => {
-                let claims = Vec::from_iter(
-                    deleted
-                        .iter()
-                        .filter_map(|assignment| assignment.volume.claim()),
-                );
+                let claims: Vec<_> = deleted
+                    .iter()
+                    .filter_map(|assignment| assignment.volume.claim())
+                    .collect();
                 Restore::new(&self.storage, export, rules)
                     .await?
                     .preview(&claims)
@@ -217,9 +220,10 @@ impl Admin {
     ) -> Result<Option<Scope>, Diagnostic> {
         let recreated = volumes
             .iter()
-            .filter(|it| backup.points[&it.id()].source.is_some());
-        let claims =
-            BTreeSet::from_iter(recreated.filter_map(|it| it.volume.claim().map(claim_title)));
+            .filter(|volume| backup.points[&volume.id()].source.is_some());
+        let claims: BTreeSet<_> = recreated
+            .filter_map(|assignment| assignment.volume.claim().map(claim_title))
+            .collect();
         let saved = backup.export.as_ref().zip(backup.stored.as_ref());
         if claims.is_empty() {
             return Ok(None);
@@ -234,10 +238,10 @@ impl Admin {
         let mut secrets = secrets::regenerated(&graph, &claims, export, stored.id.since, &live);
         // Such a Secret is from Git, so a person has chosen its value.
         secrets.retain(|secret| !managers.corrects(secret));
-        let mut reverted = BTreeSet::from_iter(secrets.into_iter().map(Object::title));
+        let mut reverted: BTreeSet<_> = secrets.into_iter().map(Object::title).collect();
         let names = claims.iter().filter_map(|title| title.split_once('/'));
         let applications = names.map(|(_, name)| graph.members(&Filter::Claim(name.into())));
-        let own = BTreeSet::from_iter(applications.flat_map(|members| members.own));
+        let own: BTreeSet<_> = applications.flat_map(|members| members.own).collect();
         reverted.retain(|title| graph.users(&[title.clone()].into()).is_subset(&own));
         let members = backup.members.as_ref();
         Ok((!reverted.is_empty()).then(|| Scope {
@@ -252,7 +256,7 @@ impl Admin {
         let Some(objects) = plan
             .objects
             .as_ref()
-            .filter(|it| Rules::of(it).is_rollback())
+            .filter(|object| Rules::of(object).is_rollback())
         else {
             return Ok(());
         };
@@ -367,7 +371,7 @@ fn commands(
             .collect()
     };
     // Replicas of a database must not end up in one home.
-    let primaries = BTreeSet::from_iter(existing.iter().map(|volume| &*volume.primary));
+    let primaries: BTreeSet<_> = existing.iter().map(|volume| &*volume.primary).collect();
     let common = if primaries.len() == 1 {
         primaries.first().copied()
     } else {

@@ -131,7 +131,11 @@ impl Backup {
             }
             RestoreError::UnknownPath { path, suggestions } => {
                 let path = printable(path);
-                let suggestions = Vec::from_iter(suggestions.iter().map(printable)).join(", ");
+                let suggestions = suggestions
+                    .iter()
+                    .map(printable)
+                    .collect::<Vec<_>>()
+                    .join(", ");
                 diagnostic!(E_BACKUP_PATH::similar, volume, path, suggestions)
             }
             _ if cause.is_permanent() => diagnostic!(E_BACKUP_READ::damaged, volume, node, error),

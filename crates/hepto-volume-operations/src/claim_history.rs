@@ -96,7 +96,7 @@ impl History {
         let earlier = self
             .entries
             .iter()
-            .filter_map(|it| it.assignment.volume.claim());
+            .filter_map(|entry| entry.assignment.volume.claim());
         earlier
             .chain(self.name.split_once('/').map(|(_, claim)| claim))
             .collect()
@@ -124,7 +124,8 @@ impl History {
             _ => entry.orphaned_at.is_none_or(|loss| loss >= time),
         });
         if let Some(id) = alive.map(|entry| entry.assignment.id()).or(self.present) {
-            self.snapshots.retain(|(_, it)| self.volumes[&it.id] == id);
+            self.snapshots
+                .retain(|(_, snapshot)| self.volumes[&snapshot.id] == id);
         }
     }
 
@@ -150,7 +151,9 @@ impl History {
             let id = entry.assignment.id();
             let mut snapshots = self.snapshots.iter().map(|(_, snapshot)| snapshot);
             Some(id) != self.present
-                && snapshots.any(|it| self.volume_of(it) == id && captures.contains(&it.capture))
+                && snapshots.any(|snapshot| {
+                    self.volume_of(snapshot) == id && captures.contains(&snapshot.capture)
+                })
         };
         let mut entries = self.predecessor.iter().chain(&self.entries);
         let is_open = self.has_predecessor() && self.database.is_none();
@@ -197,10 +200,13 @@ pub(super) fn align(histories: &mut [History], selector: &Selector) {
                 return;
             };
             let (_, points) = histories[largest].candidates(selector);
-            let captures = points.into_iter().map(|(_, it)| it.capture).collect();
+            let captures = points
+                .into_iter()
+                .map(|(_, snapshot)| snapshot.capture)
+                .collect();
             histories
                 .iter_mut()
-                .for_each(|it| it.prefer_captures(&captures));
+                .for_each(|history| history.prefer_captures(&captures));
         }
         Selector::At(_) | Selector::Id(_) => {
             let Some((anchor, snapshot)) = matches.max_by_key(|(_, snapshot)| snapshot.time) else {
@@ -234,7 +240,9 @@ impl Admin {
             && let Some(id) = found.map(Assignment::id)
         {
             let volumes = &history.volumes;
-            history.snapshots.retain(|(_, it)| volumes[&it.id] == id);
+            history
+                .snapshots
+                .retain(|(_, snapshot)| volumes[&snapshot.id] == id);
             history.latest = Some(view.records[&application].volumes[&id].clone());
             history.predecessor = None;
             history.last_backups.clear();

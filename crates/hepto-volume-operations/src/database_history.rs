@@ -72,7 +72,11 @@ struct Timeline<'a> {
 
 impl<'a> Timeline<'a> {
     async fn open(remote: Remote<'a>, world: World<'_>, history: &History) -> Timeline<'a> {
-        let volumes = BTreeSet::from_iter(history.entries.iter().map(|it| it.assignment.id()));
+        let volumes: BTreeSet<_> = history
+            .entries
+            .iter()
+            .map(|entry| entry.assignment.id())
+            .collect();
         let last_known = history.entries.iter().filter_map(|entry| {
             let state = State::of(Instance::of(&entry.template)?);
             Some((entry.assignment.id(), state))
@@ -121,10 +125,13 @@ impl Admin {
             Selector::At(time) => Some(*time),
             Selector::Id(_) => histories
                 .iter()
-                .find_map(|it| Some(it.newest(selector)?.time)),
+                .find_map(|history| Some(history.newest(selector)?.time)),
             Selector::Newest | Selector::BeforeDeletion => None,
         };
-        for history in histories.iter_mut().filter(|it| it.database.is_some()) {
+        for history in histories
+            .iter_mut()
+            .filter(|history| history.database.is_some())
+        {
             let remote = self.remote(application)?;
             let mut timeline = Timeline::open(remote, world, history).await;
             let mut accepted = 0;
@@ -139,7 +146,7 @@ impl Admin {
                 };
                 let may_read = accepted < MAX_ACCEPTED || snapshot.is_requested();
                 let states = timeline.at(snapshot.data_time(), may_read).await;
-                let state = states.and_then(|it| it.get(&history.volume_of(&snapshot)));
+                let state = states.and_then(|state| state.get(&history.volume_of(&snapshot)));
                 if state < Some(&required) {
                     history
                         .snapshots

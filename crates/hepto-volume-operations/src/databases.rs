@@ -32,9 +32,9 @@ pub fn restored_instances(
         .find_map(|record| record.volumes.get(&volume))?;
     let instance = Instance::of(&entry.template)?;
     let mut objects = export.iter().flat_map(|export| &export.objects);
-    let database = objects.find(|it| is_database(it) && it.name() == instance.database);
+    let database = objects.find(|object| is_database(object) && object.name() == instance.database);
     let count = database
-        .filter(|it| rules.includes(it))
+        .filter(|object| rules.includes(object))
         .map_or(0, desired_instances);
     Some((instance.workload(), count.min(view.usable_homes())))
 }

@@ -21,13 +21,15 @@ fn store(history: &History, all: &[&History]) -> String {
         let [instance, name] = RELEASE_LABELS.map(|label| labels.get(label));
         Some(format!("release {} {}", instance?, name?))
     };
-    let is_replica = |it: &&&History| {
-        it.entries
+    let is_replica = |history: &&&History| {
+        history
+            .entries
             .first()
             .is_some_and(|entry| is_replica_component(&entry.template))
     };
-    let mut replicated = all.iter().filter(is_replica).map(|it| release(it));
-    if let Some(own) = release(history).filter(|own| replicated.any(|it| it.as_ref() == Some(own)))
+    let mut replicated = all.iter().filter(is_replica).map(|object| release(object));
+    if let Some(own) =
+        release(history).filter(|own| replicated.any(|replicated| replicated.as_ref() == Some(own)))
     {
         return own;
     }

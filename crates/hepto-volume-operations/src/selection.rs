@@ -85,7 +85,9 @@ fn included_volumes<'a>(world: World<'a>, application: &str) -> BTreeMap<String,
             Some(instance) => {
                 let generations = Generations::of_database(world, application, instance);
                 let present = generations.present.and_then(|id| world.view.member(id));
-                let latest = generations.latest().map(|it| it.assignment.volume.name());
+                let latest = generations
+                    .latest()
+                    .map(|entry| entry.assignment.volume.name());
                 name = present
                     .map(|member| member.name())
                     .or(latest)
@@ -225,9 +227,10 @@ impl Search<'_> {
         let mut named = self
             .histories
             .iter()
-            .filter(|it| it.claims().contains(claim));
-        named.any(|it| {
-            it.name == history.name || (it.database.is_some() && it.database == history.database)
+            .filter(|history| history.claims().contains(claim));
+        named.any(|other| {
+            other.name == history.name
+                || (other.database.is_some() && other.database == history.database)
         })
     }
 
@@ -238,7 +241,10 @@ impl Search<'_> {
             (Selector::BeforeDeletion, _) => is_deleted || history.has_predecessor(),
             // The name of an existing claim stands for no healthy claim's data.
             (_, Some(Filter::Claim(claim))) if self.request.mode != ObjectMode::Revert => {
-                let mut named = self.histories.iter().filter(|it| self.is_named(it, claim));
+                let mut named = self
+                    .histories
+                    .iter()
+                    .filter(|history| self.is_named(history, claim));
                 is_deleted
                     || named.any(|named| {
                         named.present.is_none()
@@ -311,8 +317,10 @@ impl Search<'_> {
         let graph = Graph::new(self.live.objects.iter());
         let members = graph.members(filter);
         let mut names = self.names(|history| lists_claim(&members.own, history));
-        let has_backup = self.named(&names).any(|it| it.newest(selector).is_some());
-        let has_database = self.named(&names).any(|it| it.database.is_some());
+        let has_backup = self
+            .named(&names)
+            .any(|history| history.newest(selector).is_some());
+        let has_database = self.named(&names).any(|history| history.database.is_some());
         if has_backup && (has_database || !graph.users(&members.own).is_empty()) {
             return Ok(names);
         }
@@ -321,7 +329,7 @@ impl Search<'_> {
             .iter()
             .filter(|history| history.present.is_none());
         let deleted = deleted.filter_map(|history| Some((history.newest(selector)?.time, history)));
-        let mut deleted = Vec::from_iter(deleted);
+        let mut deleted: Vec<_> = deleted.collect();
         deleted.sort_by_key(|(time, _)| *time);
         for (_, history) in deleted.into_iter().rev() {
             let backup = self.read(&[history.name.clone()].into()).await?;
@@ -335,10 +343,13 @@ impl Search<'_> {
 
     async fn read(&self, names: &Names) -> Result<ApplicationBackup, Diagnostic> {
         let selector = self.request.selector;
-        let mut histories = Vec::from_iter(self.named(names).cloned());
+        let mut histories: Vec<_> = self.named(names).cloned().collect();
         align(&mut histories, selector);
         let histories = histories.iter();
-        let candidates = Vec::from_iter(histories.clone().map(|it| it.candidates(selector)));
+        let candidates: Vec<_> = histories
+            .clone()
+            .map(|history| history.candidates(selector))
+            .collect();
         let selection = select(&candidates, selector);
         if selection.is_err() {
             self.check_choice(names, &[])?;
@@ -353,7 +364,7 @@ impl Search<'_> {
             unreachable: self
                 .histories
                 .iter()
-                .flat_map(|it| it.unreachable.clone())
+                .flat_map(|history| history.unreachable.clone())
                 .collect(),
             warning: None,
             members: None,
@@ -402,10 +413,18 @@ impl Search<'_> {
     fn check(&self, names: &Names, backup: &ApplicationBackup) -> Result<(), Diagnostic> {
         let World { view, peers, .. } = self.world;
         if !self.request.force {
-            instants::check(&Vec::from_iter(self.named(names)), &backup.selection.points)?;
+            instants::check(
+                &self.named(names).collect::<Vec<_>>(),
+                &backup.selection.points,
+            )?;
         }
         for history in self.named(names) {
-            let has_source = |id: &_| backup.points.get(id).is_some_and(|it| it.source.is_some());
+            let has_source = |id: &_| {
+                backup
+                    .points
+                    .get(id)
+                    .is_some_and(|point| point.source.is_some())
+            };
             let Some(id) = history.present.filter(has_source) else {
                 continue;
             };
@@ -415,7 +434,7 @@ impl Search<'_> {
             let is_changing = report.is_none_or(|report| report.state == LocalState::Changing)
                 || view
                     .member(id)
-                    .is_some_and(|it| !it.instance.is_initialized);
+                    .is_some_and(|member| !member.instance.is_initialized);
             if !is_unreachable && is_changing {
                 return Err(diagnostic!(
                     E_VOLUME_RECREATED::unbound,
@@ -430,8 +449,11 @@ impl Search<'_> {
     fn has_claim(&self, backup: &ApplicationBackup, history: &History) -> bool {
         let claims = history.claims();
         let export = backup.export.as_ref();
-        let is_exported =
-            export.map(|export| claims.iter().any(|it| export.claims.contains_key(*it)));
+        let is_exported = export.map(|export| {
+            claims
+                .iter()
+                .any(|claim| export.claims.contains_key(*claim))
+        });
         let Some(members) = &backup.members else {
             return is_exported == Some(true);
         };

@@ -362,7 +362,11 @@ async fn plan_restore(admin: &Admin, application: &str) -> Result<Plan, Diagnost
     let (plan, preview) = prepared.await?;
     // Nobody has confirmed that objects are left out.
     if !preview.skipped_kinds.is_empty() {
-        let kinds = Vec::from_iter(preview.skipped_kinds).join(", ");
+        let kinds = preview
+            .skipped_kinds
+            .into_iter()
+            .collect::<Vec<_>>()
+            .join(", ");
         return Err(diagnostic!(E_OBJECTS_REFUSED::missing_kind, kinds));
     }
     Ok(plan)

@@ -73,7 +73,7 @@ pub fn pull(
 ) -> Result<Pulled, Diagnostic> {
     let offer = receive(input, Kind::Control).map_err(broken)?;
     let Offer { cluster, parts } = serde_json::from_slice(&offer).map_err(broken)?;
-    let volumes = BTreeSet::from_iter(parts.iter().map(|part| part.volume));
+    let volumes: BTreeSet<_> = parts.iter().map(|part| part.volume).collect();
     if volumes.len() != parts.len() || !volumes.contains(&None) {
         return Err(broken("the list of volumes is invalid"));
     }
@@ -141,7 +141,7 @@ impl Client<'_> {
     /// Tries every node, since each has its own ciphertext.
     fn repair_part(&mut self, part: &Part, damage: &mut [Damage]) -> Result<(), Diagnostic> {
         let directory = part.directory();
-        let is_due = |it: &Damage| !it.is_repaired && it.entry.part == directory;
+        let is_due = |damage: &Damage| !damage.is_repaired && damage.entry.part == directory;
         for node in &part.nodes {
             if !damage.iter().any(is_due) {
                 break;
@@ -150,7 +150,7 @@ impl Client<'_> {
             self.send(&Request::List(part.volume, node.clone()))?;
             let files = self.receive()?.and_then(|json| parse_listing(&json));
             let files = files.unwrap_or_default();
-            for damage in damage.iter_mut().filter(|it| is_due(it)) {
+            for damage in damage.iter_mut().filter(|damage| is_due(damage)) {
                 let index = files
                     .iter()
                     .position(|(path, _)| *path == damage.entry.path);
@@ -161,7 +161,7 @@ impl Client<'_> {
                 if let Some(data) = self
                     .receive()?
                     .ok()
-                    .filter(|it| damage.entry.is_replacement(it))
+                    .filter(|data| damage.entry.is_replacement(data))
                 {
                     let repaired = self.archive.repair(damage, &data);
                     repaired.map_err(self.archive.failed())?;
@@ -248,7 +248,7 @@ impl Client<'_> {
 
 fn parse_listing(json: &[u8]) -> Result<Listing, String> {
     let files: Listing = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-    let paths = BTreeSet::from_iter(files.iter().map(|(path, _)| path.as_str()));
+    let paths: BTreeSet<_> = files.iter().map(|(path, _)| path.as_str()).collect();
     let is_valid =
         paths.len() == files.len() && paths.iter().any(|path| path.starts_with("snapshots/"));
     is_valid

@@ -36,8 +36,8 @@ impl Entry {
         Some(Entry {
             part: part.into(),
             path: path.into(),
-            size: fields.next().and_then(|it| it.parse().ok()),
-            digest: fields.next().and_then(|it| it.parse().ok()),
+            size: fields.next().and_then(|field| field.parse().ok()),
+            digest: fields.next().and_then(|field| field.parse().ok()),
         })
     }
 
@@ -59,9 +59,9 @@ impl Entry {
 /// Returns the files that a copy has now.
 pub(super) fn list(copy: &Path) -> io::Result<Vec<Entry>> {
     let paths = files(copy)?.into_iter();
-    Ok(Vec::from_iter(
-        paths.filter_map(|path| Entry::parse(path.to_str()?)),
-    ))
+    Ok(paths
+        .filter_map(|path| Entry::parse(path.to_str()?))
+        .collect::<Vec<_>>())
 }
 
 /// Records the files that a copy has now.

@@ -106,8 +106,13 @@ impl Copies {
                 directory,
                 is_in_last_copy: pulled == self.0[0].0,
             });
-            let selection = select(&rebuild.keys, id, &Vec::from_iter(directories), progress);
-            rebuild.bytes += selection.volume.as_ref().map_or(0, |it| it.bytes);
+            let selection = select(
+                &rebuild.keys,
+                id,
+                &directories.collect::<Vec<_>>(),
+                progress,
+            );
+            rebuild.bytes += selection.volume.as_ref().map_or(0, |volume| volume.bytes);
             rebuild.volumes.extend(selection.volume);
             rebuild.warnings.extend(selection.warnings);
             rebuild.errors.extend(selection.error);
@@ -153,7 +158,9 @@ impl Rebuild {
             .volumes
             .iter()
             .map(|volume| volume.directory.iter().nth_back(1));
-        let selection = Vec::from_iter(copies.flatten())
+        let selection = copies
+            .flatten()
+            .collect::<Vec<_>>()
             .join(OsStr::new("\n"))
             .into_encoded_bytes();
         if let Ok(marker) = backups.join(IMPORTED_MARKER).metadata() {

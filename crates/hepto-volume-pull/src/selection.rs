@@ -45,10 +45,10 @@ impl Verified {
     pub(super) fn copy_to(&self, target: &Path) -> io::Result<()> {
         let salvage = self.salvage.as_ref();
         let mut intact = files(&self.directory)?;
-        intact.retain(|file| salvage.is_none_or(|it| it.keeps(&self.directory, file)));
+        intact.retain(|file| salvage.is_none_or(|salvage| salvage.keeps(&self.directory, file)));
         copy_files(&self.directory, &intact, target)?;
-        salvage.map_or(Ok(()), |it| {
-            copy_files(it.path(), &files(it.path())?, target)
+        salvage.map_or(Ok(()), |salvage| {
+            copy_files(salvage.path(), &files(salvage.path())?, target)
         })
     }
 }
@@ -92,7 +92,7 @@ fn has_damaged_catalog(repository: &Path) -> bool {
 fn summarize(paths: &[PathBuf]) -> String {
     let named = paths.iter().take(MAX_NAMED_PATHS);
     let named = named.map(|path| plain_text(&path.to_string_lossy()));
-    let text = Vec::from_iter(named).join(", ");
+    let text = named.collect::<Vec<_>>().join(", ");
     match paths.len().saturating_sub(MAX_NAMED_PATHS) {
         0 => text,
         more => format!("{text} and {more} more"),
@@ -108,7 +108,7 @@ pub(super) fn select(
 ) -> Selection {
     let mut names = candidates
         .iter()
-        .filter_map(|it| claimed_name(&it.directory));
+        .filter_map(|candidate| claimed_name(&candidate.directory));
     let name = names.next().unwrap_or(format!("the volume {id}"));
     progress(&name);
     let mut selection = Selection::default();
@@ -123,17 +123,19 @@ pub(super) fn select(
             .pop()
             .map_or(Timestamp::EPOCH, |entry| entry.time);
         let partial = selection.volume.as_ref();
-        if partial.is_some_and(|it| it.time > time + MAX_ROLLBACK) {
+        if partial.is_some_and(|partial| partial.time > time + MAX_ROLLBACK) {
             break;
         }
         let assignment = read_assignment(keys, id, directory);
-        let is_deleted = |it: &Assignment| matches!(it.lifecycle, Lifecycle::Deleted(_));
+        let is_deleted =
+            |assignment: &Assignment| matches!(assignment.lifecycle, Lifecycle::Deleted(_));
         if assignment.as_ref().is_ok_and(is_deleted) && !is_in_last_copy {
             selection.warnings.push(skipped("its claim was deleted"));
             return selection;
         }
         // Of several damaged copies, the newest counts.
-        match assignment.and_then(|it| read(keys, it, directory, partial.is_none())) {
+        match assignment.and_then(|assignment| read(keys, assignment, directory, partial.is_none()))
+        {
             Ok(verified) if verified.lost_paths().is_empty() => {
                 if let Some(partial) = partial {
                     let error = format!("it lacks {}", summarize(partial.lost_paths()));

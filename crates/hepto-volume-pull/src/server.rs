@@ -135,9 +135,12 @@ impl<'a> Server<'a> {
                     || master_snapshot(snapshot),
                     |volume| self.repository(volume, node),
                 )?;
-                Ok(to_vec(&Vec::from_iter(
-                    files.iter().map(|file| (&file.path, file.size)),
-                ))?)
+                Ok(to_vec(
+                    &files
+                        .iter()
+                        .map(|file| (&file.path, file.size))
+                        .collect::<Vec<_>>(),
+                )?)
             }
             Request::Read(index) => {
                 let file = files

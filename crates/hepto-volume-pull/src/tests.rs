@@ -143,21 +143,24 @@ impl Fixture {
     }
 
     fn serve(&mut self, mut socket: UnixStream) -> Result<(), hepto_rpc::Error> {
-        let parts = self.parts.iter().map(|(volume, nodes)| json!({ "volume": volume, "name": "\x1b[2J", "nodes": Vec::from_iter(nodes.keys()) }));
+        let parts = self.parts.iter().map(|(volume, nodes)| json!({ "volume": volume, "name": "\x1b[2J", "nodes": nodes.keys().collect::<Vec<_>>() }));
         send(
             &mut socket,
             Kind::Control,
-            &to_vec(&(self.cluster, Vec::from_iter(parts)))?,
+            &to_vec(&(self.cluster, parts.collect::<Vec<_>>()))?,
         )?;
         let mut listed = Vec::new();
         self.log.clear();
         for _ in 0..self.max_requests {
             let data = match serde_json::from_slice(&receive(&mut socket, Kind::Stream)?)? {
                 Request::List(volume, node) => {
-                    listed = Vec::from_iter(&self.parts[&volume][&*node]);
-                    to_vec(&Vec::from_iter(
-                        listed.iter().map(|(path, data)| (path, data.len())),
-                    ))?
+                    listed = self.parts[&volume][&*node].iter().collect();
+                    to_vec(
+                        &listed
+                            .iter()
+                            .map(|(path, data)| (path, data.len()))
+                            .collect::<Vec<_>>(),
+                    )?
                 }
                 Request::Read(index) => {
                     self.log.push(listed[index].0.clone());

@@ -126,8 +126,8 @@ impl Archive {
             let copy = self.copy(time);
             for entry in manifest::list(&copy).map_err(self.failed())? {
                 let metadata = copy.join(entry.part).join(entry.path).metadata().ok();
-                let metadata = metadata.filter(|it| inodes.insert(it.ino()));
-                bytes += metadata.map_or(0, |it| it.len());
+                let metadata = metadata.filter(|metadata| inodes.insert(metadata.ino()));
+                bytes += metadata.map_or(0, |metadata| metadata.len());
                 if bytes > MAX_REREAD_BYTES {
                     return Ok(self.scrub().due(self.now()));
                 }
@@ -206,7 +206,7 @@ impl Archive {
                     continue;
                 }
                 let file = copy.join(&entry.part).join(&entry.path);
-                let size = file.metadata().ok().map(|it| it.len());
+                let size = file.metadata().ok().map(|metadata| metadata.len());
                 let is_intact =
                     reader.check(&file, entry.content(), &|data| entry.matches(data))?;
                 let is_resized = entry.size.is_some_and(|expected| Some(expected) != size);
@@ -304,7 +304,7 @@ impl Verification {
 
     /// A repair must not bring back a copy that has expired meanwhile.
     pub(super) fn forget_deleted_copies(&mut self, archive: &Archive) {
-        for damage in self.damage.iter_mut().filter(|it| !it.is_repaired) {
+        for damage in self.damage.iter_mut().filter(|damage| !damage.is_repaired) {
             damage.copies.retain(|time| archive.copy(*time).exists());
         }
         self.damage.retain(|damage| !damage.copies.is_empty());
@@ -321,10 +321,14 @@ impl Verification {
         for ((remains, part), damage) in parts {
             let name = archive.name_of(part);
             let count = damage.len();
-            let times = BTreeSet::from_iter(damage.iter().flat_map(|it| &it.copies));
-            let copies = match Vec::from_iter(times)[..] {
+            let times: BTreeSet<_> = damage.iter().flat_map(|damage| &damage.copies).collect();
+            let copies = match times.into_iter().collect::<Vec<_>>()[..] {
                 [first, _, _, .., last] => format!("{first} to {last}"),
-                ref few => Vec::from_iter(few.iter().map(ToString::to_string)).join(", "),
+                ref few => few
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(", "),
             };
             diagnostics.push(match remains {
                 true => diagnostic!(E_PULL_DAMAGED::copies, count, name, copies),

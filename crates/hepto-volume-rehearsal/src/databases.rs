@@ -12,17 +12,20 @@ use serde_json::Value;
 
 /// Replaces each restored database with a pod, and drops the claims of its instances.
 pub fn substitute(objects: &[Value], restored: &[&Entry]) -> Result<Vec<Value>, Diagnostic> {
-    let claims = Vec::from_iter(restored.iter().filter_map(|entry| {
-        Some((
-            entry.assignment.volume.claim()?,
-            Instance::of(&entry.template)?,
-        ))
-    }));
+    let claims: Vec<_> = restored
+        .iter()
+        .filter_map(|entry| {
+            Some((
+                entry.assignment.volume.claim()?,
+                Instance::of(&entry.template)?,
+            ))
+        })
+        .collect();
     let mut result = Vec::new();
     let mut stand_ins = Vec::new();
     for object in objects
         .iter()
-        .filter(|it| Instance::of_object(it).is_none())
+        .filter(|object| Instance::of_object(object).is_none())
     {
         if !cloudnative_pg::is_database(object) {
             result.push(object.clone());

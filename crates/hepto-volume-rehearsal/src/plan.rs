@@ -71,16 +71,25 @@ impl<'a> Rehearsal<'a> {
         let export = export.for_copy();
         let view = admin.view().await?;
         // The copy needs no particular instance of a database.
-        let points = RestorePoints::from_iter(backup.points.iter().map(|(id, point)| {
-            (
-                point.source.unwrap_or(*id),
-                RestorePoint::new(&point.node, &point.snapshot),
-            )
-        }));
+        let points: RestorePoints = backup
+            .points
+            .iter()
+            .map(|(id, point)| {
+                (
+                    point.source.unwrap_or(*id),
+                    RestorePoint::new(&point.node, &point.snapshot),
+                )
+            })
+            .collect();
         let record = view.records.get(application);
-        let entries = Vec::from_iter(points.keys().filter_map(|id| record?.volumes.get(id)));
-        let restored =
-            BTreeSet::from_iter(entries.iter().filter_map(|it| it.assignment.volume.claim()));
+        let entries: Vec<_> = points
+            .keys()
+            .filter_map(|id| record?.volumes.get(id))
+            .collect();
+        let restored: BTreeSet<_> = entries
+            .iter()
+            .filter_map(|entry| entry.assignment.volume.claim())
+            .collect();
         let objects = databases::substitute(&export.objects, &entries)?;
         let manifests = Manifests::new(&objects, &restored, &copy);
         let original = admin
@@ -154,7 +163,11 @@ async fn select_node(
     let backup_nodes = backup_nodes.filter(|node| view.may_hold(application, node));
     let mut nodes = match options.to {
         Some(node) => vec![node],
-        None => Vec::from_iter(BTreeSet::from_iter(backup_nodes.map(String::as_str))),
+        None => backup_nodes
+            .map(String::as_str)
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect::<Vec<_>>(),
     };
     nodes.retain(|name| {
         view.cluster

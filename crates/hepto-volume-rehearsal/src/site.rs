@@ -73,11 +73,14 @@ pub fn pages(objects: &[Value], path: Option<&str>) -> Vec<Page> {
 }
 
 fn routes(objects: &[Value]) -> Vec<Route> {
-    let gateways = objects.iter().filter(|it| it["kind"] == "Gateway");
-    let gateways = Vec::from_iter(gateways.cloned());
+    let gateways = objects.iter().filter(|object| object["kind"] == "Gateway");
+    let gateways: Vec<_> = gateways.cloned().collect();
     let mut routes = Vec::new();
     for kind in RouteKind::ALL {
-        for object in objects.iter().filter(|it| it["kind"] == kind.name()) {
+        for object in objects
+            .iter()
+            .filter(|object| object["kind"] == kind.name())
+        {
             routes.extend(kind.routes(object, &gateways));
         }
     }

@@ -62,10 +62,13 @@ fn copy_has_only_allowed_kinds_and_publishes_nothing() {
         json!({ "accessModes": ["ReadWriteOnce"], "storageClassName": "local-path" })
     );
     assert_eq!(
-        Vec::from_iter(manifests.omitted_kinds),
+        manifests.omitted_kinds.into_iter().collect::<Vec<_>>(),
         ["Job", "NetworkPolicy", "Service"]
     );
-    assert_eq!(Vec::from_iter(manifests.empty_volumes), ["media"]);
+    assert_eq!(
+        manifests.empty_volumes.into_iter().collect::<Vec<_>>(),
+        ["media"]
+    );
 }
 
 #[test]
@@ -185,7 +188,9 @@ fn ingress_selects_the_port_and_the_host() {
     );
     let summary = |objects: &[Value], path| {
         let pages = pages(objects, path).into_iter();
-        Vec::from_iter(pages.map(|page| format!("{} {}{}", page.port_name, page.host, page.path)))
+        pages
+            .map(|page| format!("{} {}{}", page.port_name, page.host, page.path))
+            .collect::<Vec<_>>()
     };
     for port in [json!({ "name": "web" }), json!({ "number": 3000 })] {
         let route =
@@ -215,7 +220,7 @@ fn redirects_stay_on_the_copy_and_error_pages_never_match() {
     std::thread::spawn(move || {
         for mut stream in copy.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
             let status = match head[0].split(' ').nth(1).unwrap() {
                 "/" => format!("301 -\r\nLocation: http://{site}/blog/"),
                 "/blog/" => "302 -\r\nLocation: post".into(),

@@ -41,7 +41,12 @@ impl<'a> Rules<'a> {
 
     /// Returns whether it may revert more than the Secrets of recreated claims.
     pub fn is_rollback(self) -> bool {
-        let has_others = |scope: &Scope| scope.reverted.iter().any(|it| !it.starts_with("Secret/"));
+        let has_others = |scope: &Scope| {
+            scope
+                .reverted
+                .iter()
+                .any(|title| !title.starts_with("Secret/"))
+        };
         self.is_reverting && self.scope.is_none_or(has_others)
     }
 

@@ -26,7 +26,7 @@ pub fn parse_quantity(text: &str) -> Option<u64> {
     }
     let (text, base) = text
         .strip_suffix('i')
-        .map_or((text, 1000.0), |it| (it, 1024.0));
+        .map_or((text, 1000.0), |rest| (rest, 1024.0));
     let (number, prefix) = text.split_at_checked(text.len().checked_sub(1)?)?;
     // Milli, not mega.
     if prefix == "m" {

@@ -43,7 +43,7 @@ const CALL_TIMEOUT: u64 = 3 * SECOND;
 pub const MAX_DELAY: u64 = 20 * SECOND;
 
 pub fn index(name: &str) -> usize {
-    NAMES.iter().position(|it| *it == name).unwrap()
+    NAMES.iter().position(|other| *other == name).unwrap()
 }
 
 /// Returns when the file with this number was written.
@@ -158,7 +158,11 @@ impl World {
 
     pub fn run(&mut self, duration: u64) {
         let end = self.time + duration;
-        while let Some(next) = self.events.first_entry().filter(|it| it.key().0 <= end) {
+        while let Some(next) = self
+            .events
+            .first_entry()
+            .filter(|entry| entry.key().0 <= end)
+        {
             self.time = next.key().0;
             next.remove()(self);
             if !self.is_large {
@@ -254,7 +258,9 @@ impl World {
             Some(response) if world.is_delivered(to, from) => {
                 world.after(back, |world| on_result(world, Ok(response)))
             }
-            _ => world.after(CALL_TIMEOUT - there, move |it| on_result(it, timeout())),
+            _ => world.after(CALL_TIMEOUT - there, move |world| {
+                on_result(world, timeout())
+            }),
         });
     }
 }

@@ -41,7 +41,7 @@ impl Route {
             Route::Fixed(endpoints) => endpoints.clone(),
             Route::Live(state) => state.read(|state| {
                 let mut endpoints = state.endpoints();
-                endpoints.sort_by_key(|it| Some(*it) != state.endpoint);
+                endpoints.sort_by_key(|endpoint| Some(*endpoint) != state.endpoint);
                 endpoints
             }),
         }

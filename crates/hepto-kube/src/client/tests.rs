@@ -23,9 +23,9 @@ fn serve(directory: &TempDir) -> (Target, mpsc::Receiver<()>) {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .and_then(|it| {
+        .and_then(|builder| {
             let chain = vec![server.cert.der().clone()];
-            it.with_no_client_auth().with_single_cert(chain, key)
+            builder.with_no_client_auth().with_single_cert(chain, key)
         });
     let config = Arc::new(config.unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

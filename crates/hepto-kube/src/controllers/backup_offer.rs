@@ -25,7 +25,10 @@ impl Reconciler for BackupOffer {
 
     fn input(state: &State) -> Option<Offer> {
         let published = Offer::of(state.own_node()?);
-        state.backup_offer.clone().filter(|it| *it != published)
+        state
+            .backup_offer
+            .clone()
+            .filter(|offer| *offer != published)
     }
 
     async fn reconcile(&mut self, context: &Context, offer: &Self::Input) -> Outcome {

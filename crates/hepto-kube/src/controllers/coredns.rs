@@ -85,11 +85,11 @@ impl Reconciler for CoreDns {
         let service = services
             .get_opt(SERVICE)
             .await?
-            .filter(|it| is_from_k3s(it, ADDON));
+            .filter(|object| is_from_k3s(object, ADDON));
         let deployment = deployments
             .get_opt(DEPLOYMENT)
             .await?
-            .filter(|it| is_from_k3s(it, ADDON));
+            .filter(|object| is_from_k3s(object, ADDON));
         let (Some(service), Some(deployment)) = (service, deployment) else {
             return if since.elapsed() < STARTUP_PERIOD {
                 Ok(Requeue::After(STARTUP_INTERVAL))
@@ -99,7 +99,7 @@ impl Reconciler for CoreDns {
         };
         match service
             .spec
-            .and_then(|it| it.traffic_distribution)
+            .and_then(|spec| spec.traffic_distribution)
             .as_deref()
         {
             Some(SAME_NODE) => {}
@@ -146,7 +146,12 @@ impl CoreDns {
         };
         let evicted = api.evict(&plan.pod, &evict_params(plan.uid.clone())).await;
         if tolerate(&[NOT_FOUND, CONFLICT, TOO_MANY_REQUESTS], evicted)?.is_some() {
-            let without = Vec::from_iter(plan.uncovered.iter().cloned()).join(", ");
+            let without = plan
+                .uncovered
+                .iter()
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(", ");
             let note = format!("evicted {}, because {without} has no CoreDNS pod", plan.pod);
             self.placement.record(plan, Instant::now());
             let change = Change::normal("Rebalanced", note);

@@ -148,7 +148,7 @@ impl LostNodes {
         }
         let is_settled = now >= *self.connected_since.get_or_insert(now) + RECONNECT_TIME;
         let is_lost = |name: &String| {
-            !reachable.contains(name) && self.nodes.get(name).is_some_and(|it| it.is_ready)
+            !reachable.contains(name) && self.nodes.get(name).is_some_and(|node| node.is_ready)
         };
         self.outages.retain(|name, _| is_lost(name));
         let mut due = Vec::new();
@@ -213,7 +213,7 @@ fn status_patch(pod: &Pod, now: Timestamp) -> Option<Value> {
     let mut conditions = pod.status.as_ref()?.conditions.clone()?;
     let ready = conditions
         .iter_mut()
-        .find(|it| means_ready(&it.type_, &it.status))?;
+        .find(|condition| means_ready(&condition.type_, &condition.status))?;
     ready.status = "False".into();
     ready.reason = Some("NodeUnreachable".into());
     ready.last_transition_time = Some(Time(now));

@@ -84,7 +84,8 @@ pub fn paused_since(node: &Node) -> Option<SystemTime> {
     let ready = node.true_condition("Ready");
     let heartbeat = ready.and_then(|ready| ready.last_heartbeat_time.as_ref());
     let heartbeat = heartbeat.and_then(|time| u64::try_from(time.0.as_second()).ok());
-    let is_stale = heartbeat.is_some_and(|it| Duration::from_secs(it) > since + STALE_AFTER);
+    let is_stale =
+        heartbeat.is_some_and(|heartbeat| Duration::from_secs(heartbeat) > since + STALE_AFTER);
     (!is_stale).then(|| SystemTime::UNIX_EPOCH + since)
 }
 

@@ -72,7 +72,7 @@ impl Reconciler for Provisioner {
         if deployment.is_none() && since.elapsed() < STARTUP_PERIOD {
             return Ok(Requeue::After(STARTUP_INTERVAL));
         }
-        if let Some(deployment) = deployment.filter(|it| is_from_k3s(it, ADDON)) {
+        if let Some(deployment) = deployment.filter(|deployment| is_from_k3s(deployment, ADDON)) {
             let confined = confine(context, &api, &deployment).await;
             let created = bulk_class::ensure(context).await;
             confined.map_err(Failure::Deployment)?;
@@ -116,10 +116,13 @@ fn is_confined(deployment: &Deployment) -> bool {
     let pod = deployment
         .spec
         .as_ref()
-        .and_then(|it| it.template.spec.as_ref());
+        .and_then(|spec| spec.template.spec.as_ref());
     pod.is_some_and(|pod| {
         let mut selectors = pod.node_selector.iter().flatten();
-        let mut variables = pod.containers.iter().flat_map(|it| it.env.iter().flatten());
+        let mut variables = pod
+            .containers
+            .iter()
+            .flat_map(|container| container.env.iter().flatten());
         selectors.any(|(label, _)| label == CONTROL_PLANE_LABEL)
             && variables.any(|variable| variable.name == HELPER_ACCOUNT_VARIABLE)
     })

@@ -189,7 +189,11 @@ mod tests {
         let mut reconciler = ReplacedNodes::default();
         let mut update = |nodes: &[(&str, u8)], removed| {
             let current = nodes.iter().map(|&(node, id)| (name(node), [id; 32]));
-            Vec::from_iter(reconciler.replaced(&current.collect(), &names(removed))).join(" ")
+            reconciler
+                .replaced(&current.collect(), &names(removed))
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         assert_eq!(update(&[("mars", 1), ("venus", 2)], ""), "");
         assert_eq!(update(&[("mars", 1)], ""), "", "absent for a while");

@@ -50,7 +50,7 @@ impl Reconciler for ServiceLbCleanup {
         let api = Api::<Service>::all(context.client.clone());
         let services = api.list(&ListParams::default()).await?;
         let mut result = Ok(Requeue::After(RESYNC_INTERVAL));
-        for service in services.iter().filter(|it| has_k3s_finalizer(it)) {
+        for service in services.iter().filter(|service| has_k3s_finalizer(service)) {
             // One Service that keeps failing must not block the others.
             if let Err(error) = release(context, service).await {
                 result = Err(error);
@@ -73,7 +73,10 @@ async fn release(context: &Context, service: &Service) -> Result<(), Error> {
     let Some(service) = tolerate(&[NOT_FOUND], patch_status(&api, &name, &status).await)? else {
         return Ok(());
     };
-    let others = service.finalizers().iter().filter(|it| *it != FINALIZER);
+    let others = service
+        .finalizers()
+        .iter()
+        .filter(|finalizer| *finalizer != FINALIZER);
     // Send the resource version, so that no concurrent update is lost.
     let finalizers = json!({ "metadata": {
         "finalizers": others.collect::<Vec<_>>(),
@@ -90,8 +93,11 @@ fn has_k3s_finalizer(service: &Service) -> bool {
     let field = format!("v:\"{FINALIZER}\"");
     let has_field = |fields: &FieldsV1| !fields.0["f:metadata"]["f:finalizers"][&field].is_null();
     let entries = service.managed_fields().iter();
-    let mut by_k3s = entries.filter(|it| it.manager.as_deref() == Some(K3S_FIELD_MANAGER));
-    service.finalizers().iter().any(|it| it == FINALIZER)
+    let mut by_k3s = entries.filter(|entry| entry.manager.as_deref() == Some(K3S_FIELD_MANAGER));
+    service
+        .finalizers()
+        .iter()
+        .any(|finalizer| finalizer == FINALIZER)
         && by_k3s.any(|entry| entry.fields_v1.as_ref().is_some_and(has_field))
 }
 

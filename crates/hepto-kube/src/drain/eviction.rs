@@ -93,7 +93,7 @@ pub(super) async fn evict_all(
         if !can_progress || Instant::now() >= deadline {
             let evicted = attempts
                 .into_keys()
-                .filter(|it| !remaining.contains_key(it));
+                .filter(|name| !remaining.contains_key(name));
             return Ok(Drained {
                 evicted: evicted.collect(),
                 remaining,
@@ -191,7 +191,7 @@ mod tests {
         ];
         let pods = pods.map(|pod| Arc::new(object(pod)));
         let (evictable, unmanaged) = partition(&pods);
-        let evictable = Vec::from_iter(evictable.into_iter().map(qualified_name));
+        let evictable: Vec<_> = evictable.into_iter().map(qualified_name).collect();
         assert_eq!(evictable, ["n/web", "n/db"]);
         assert_eq!(unmanaged.into_iter().collect::<Vec<_>>(), ["n/lonely"]);
     }

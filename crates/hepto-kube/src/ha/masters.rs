@@ -45,7 +45,8 @@ impl Masters {
     pub async fn list_others(&mut self) -> Result<Vec<Member>, Error> {
         let nodes = Api::<Node>::all(self.any());
         self.others = members(&nodes.list(&ListParams::default()).await?.items);
-        self.others.retain(|it| it.name != self.context.target.node);
+        self.others
+            .retain(|other| other.name != self.context.target.node);
         Ok(self.others.clone())
     }
 

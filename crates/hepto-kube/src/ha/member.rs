@@ -136,8 +136,10 @@ mod tests {
     fn members_are_nodes_with_etcd_role() {
         let agent = json!({ "metadata": { "name": "ceres" }, "status": {} });
         let nodes = [node("mars", true), node("venus", false), agent];
-        let members = members(&nodes.map(|it| serde_json::from_value(it).expect("a node")));
-        let seen = members.iter().map(|it| (it.name.as_str(), it.is_voter));
+        let members = members(&nodes.map(|json| serde_json::from_value(json).expect("a node")));
+        let seen = members
+            .iter()
+            .map(|member| (member.name.as_str(), member.is_voter));
         assert_eq!(seen.collect::<Vec<_>>(), [("mars", true), ("venus", false)]);
         assert_eq!(members[0].api, "10.98.0.1:6443".parse().ok());
     }

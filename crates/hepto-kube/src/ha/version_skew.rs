@@ -53,7 +53,10 @@ async fn first_versions(context: &Context) -> Vec<(NodeName, u32)> {
 /// Names the masters that are older than `new`, in a phrase that follows "waits until".
 fn obstacle(new: u32, versions: &[(NodeName, u32)]) -> Option<String> {
     let older = versions.iter().filter(|(_, running)| new > *running);
-    let older = Vec::from_iter(older.map(|(master, _)| master.as_str())).join(", ");
+    let older = older
+        .map(|(master, _)| master.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
     (!older.is_empty())
         .then(|| format!("{older} has Kubernetes 1.{new} too: masters are upgraded first"))
 }

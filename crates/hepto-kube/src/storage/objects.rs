@@ -163,7 +163,7 @@ impl Node {
             zone: node.zone().map(str::to_owned),
             is_ready: node.is_ready(),
             is_master: node.labels().contains_key(CONTROL_PLANE_LABEL),
-            is_cordoned: node.spec.as_ref().and_then(|it| it.unschedulable) == Some(true),
+            is_cordoned: node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true),
             offer: Offer::of(node),
         }
     }
@@ -175,7 +175,10 @@ impl Claim {
             namespace: claim.namespace().unwrap_or_default(),
             name: claim.name_any(),
             uid: claim.uid().unwrap_or_default(),
-            volume_name: claim.spec.as_ref().and_then(|it| it.volume_name.clone()),
+            volume_name: claim
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.volume_name.clone()),
             annotations: own_annotations(claim),
             // Unlike `apps`, the group of a custom resource contains a dot.
             has_operator: claim
@@ -197,7 +200,7 @@ impl ClaimTemplate {
     fn of(claim: &core::PersistentVolumeClaim) -> ClaimTemplate {
         let mut size = 0;
         let mut take = |entries: &BTreeMap<String, String>| -> BTreeMap<String, String> {
-            let mut entries = Vec::from_iter(entries.clone());
+            let mut entries: Vec<_> = entries.clone().into_iter().collect();
             entries.retain(|(name, _)| {
                 !BINDING_PREFIXES
                     .iter()

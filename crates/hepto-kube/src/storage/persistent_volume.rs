@@ -31,13 +31,18 @@ pub fn parse(object: &PersistentVolume) -> Option<(String, LocalVolume)> {
     }
     let local = spec.local.as_ref().map(|source| &source.path);
     let path = local.or(spec.host_path.as_ref().map(|source| &source.path))?;
-    let capacity = spec.capacity.as_ref().and_then(|it| it.get("storage"));
+    let capacity = spec
+        .capacity
+        .as_ref()
+        .and_then(|capacity| capacity.get("storage"));
     let node = pinned_node(object)?;
     let is_attached = node != DETACHED && !is_being_replaced(object);
     let volume = LocalVolume {
         node: is_attached.then(|| node.into()),
         path: path.into(),
-        capacity: capacity.map(|it| it.0.clone()).unwrap_or_default(),
+        capacity: capacity
+            .map(|capacity| capacity.0.clone())
+            .unwrap_or_default(),
         class: spec.storage_class_name.clone().unwrap_or_default(),
         manifest: manifest(object)?,
     };
@@ -143,7 +148,7 @@ async fn delete(api: &Api<PersistentVolume>, current: &PersistentVolume) -> Resu
     let name = current.name_any();
     if !is_being_replaced(current) {
         let spec = current.spec.as_ref();
-        let policy = spec.and_then(|it| it.persistent_volume_reclaim_policy.as_deref());
+        let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
         let retain = json!({
             "metadata": {
                 "resourceVersion": current.resource_version(),
@@ -156,7 +161,7 @@ async fn delete(api: &Api<PersistentVolume>, current: &PersistentVolume) -> Resu
     let params = client::delete_params(current.uid());
     let deleted = tolerate(&[NOT_FOUND], api.delete(&name, &params).await)?;
     // Before the deletion, the protection controller would add its finalizer again.
-    if let Some(object) = deleted.and_then(|it| it.left())
+    if let Some(object) = deleted.and_then(|entry| entry.left())
         && !object.finalizers().is_empty()
     {
         let version = object.resource_version();

@@ -29,7 +29,9 @@ type Output = Sender<Option<Arc<Cluster>>>;
 
 impl Cluster {
     fn set_nodes<'a>(&mut self, objects: impl Iterator<Item = &'a core::Node>) {
-        self.nodes = objects.map(|it| (it.name().into(), Node::of(it))).collect();
+        self.nodes = objects
+            .map(|object| (object.name().into(), Node::of(object)))
+            .collect();
     }
 
     /// Returns the objects that are not from the local-path provisioner.
@@ -120,12 +122,14 @@ pub async fn watch(context: &Context, output: &Output) {
         (endpoint, state.k3s_stops)
     };
     loop {
-        state.wait(|it| source(it).0.is_some()).await;
+        state.wait(|state| source(state).0.is_some()).await;
         let current @ (Some(endpoint), _) = state.read(source) else {
             continue;
         };
         let watches = Box::pin(watch_repeatedly(context, endpoint, output));
-        state.run_while(|it| source(it) == current, watches).await;
+        state
+            .run_while(|state| source(state) == current, watches)
+            .await;
         output.send_replace(None);
     }
 }

@@ -20,7 +20,7 @@ pub const THREE_MASTERS: &str = "mars venus ceres";
 
 /// Returns the address of a node's API endpoint.
 pub fn api(name: &str) -> SocketAddr {
-    let index = NAMES.iter().position(|it| *it == name).unwrap();
+    let index = NAMES.iter().position(|other| *other == name).unwrap();
     ([127, 0, 1, u8::try_from(index).unwrap() + 1], 6443).into()
 }
 
@@ -145,7 +145,7 @@ impl TestNode {
         self.view.send_modify(|view| {
             let mut masters = view.masters.iter_mut();
             masters
-                .find(|it| it.name.as_str() == master)
+                .find(|other| other.name.as_str() == master)
                 .unwrap()
                 .is_live = is_live;
         });

@@ -84,14 +84,20 @@ impl Cluster {
     /// Stops an API server, which closes its connections. Undo it with [`Cluster::clear`].
     pub fn stop(&self, server: SocketAddr) {
         self.inject(server, Fault::Refuse);
-        self.lock().store.watchers.retain(|it| it.server != server);
+        self.lock()
+            .store
+            .watchers
+            .retain(|watcher| watcher.server != server);
     }
 
     /// Makes an API server unresponsive. Its watches stay open, but receive nothing.
     pub fn freeze(&self, server: SocketAddr) {
         self.inject(server, Fault::Delay(Duration::from_secs(86_400)));
         let watchers = &mut self.lock().store.watchers;
-        for watcher in watchers.iter_mut().filter(|it| it.server == server) {
+        for watcher in watchers
+            .iter_mut()
+            .filter(|watcher| watcher.server == server)
+        {
             watcher.selector.resource.clear();
         }
     }
@@ -114,7 +120,11 @@ impl Cluster {
     /// Returns the number of requests whose log line contains `pattern`.
     pub fn count(&self, pattern: &str) -> usize {
         let servers = self.lock();
-        servers.log.iter().filter(|it| it.contains(pattern)).count()
+        servers
+            .log
+            .iter()
+            .filter(|line| line.contains(pattern))
+            .count()
     }
 
     /// Returns the reasons of all Events.
@@ -177,14 +187,15 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
     let body: Value = serde_json::from_slice(request.body()).unwrap_or_default();
     let name = path.get(1).copied().or(body["metadata"]["name"].as_str());
     let key = format!("{}/{}", path[0], name.unwrap_or_default());
-    let field = parameter("fieldSelector").and_then(|it| it.split_once("%3D"));
+    let field = parameter("fieldSelector").and_then(|parameter| parameter.split_once("%3D"));
     let selector = Selector {
         resource: path[0].into(),
         labels: parameter("labelSelector").unwrap_or_default().into(),
         field: field.map(|(path, value)| (format!("/{}", path.replace('.', "/")), value.into())),
     };
     let content_type = request.headers().get(http::header::CONTENT_TYPE);
-    let is_apply = content_type.is_some_and(|it| it == "application/apply-patch+yaml");
+    let is_apply =
+        content_type.is_some_and(|content_type| content_type == "application/apply-patch+yaml");
     let result = match (request.method().as_str(), path) {
         ("GET", [_]) if parameter("watch").is_some() => {
             let (events, receiver) = mpsc::unbounded_channel();
@@ -250,6 +261,7 @@ fn watch_response(mut events: mpsc::UnboundedReceiver<Value>) -> Response<Body> 
         );
         Ok(Frame::data(line.into()))
     };
-    let frames = stream::poll_fn(move |context| events.poll_recv(context).map(|it| it.map(frame)));
+    let frames =
+        stream::poll_fn(move |context| events.poll_recv(context).map(|chunk| chunk.map(frame)));
     Response::new(StreamBody::new(frames).boxed_unsync())
 }

@@ -26,7 +26,8 @@ impl Selector {
             .filter_map(|term| term.split_once('='));
         key.split('/').next() == Some(&self.resource)
             && labels.all(|(name, value)| object["metadata"]["labels"][name] == value)
-            && field.all(|(pointer, value)| object.pointer(pointer).is_some_and(|it| it == value))
+            && field
+                .all(|(pointer, value)| object.pointer(pointer).is_some_and(|other| other == value))
     }
 }
 

@@ -76,7 +76,15 @@ async fn slow_api_server_never_gets_old_input_after_new() {
 #[tokio::test(start_paused = true)]
 async fn only_a_lasting_failure_is_reported() {
     let (cluster, master) = start();
-    let codes = || Vec::from_iter(master.kube.report().problems.iter().map(|it| it.code()));
+    let codes = || {
+        master
+            .kube
+            .report()
+            .problems
+            .iter()
+            .map(|problem| problem.code())
+            .collect::<Vec<_>>()
+    };
     cluster.inject("PATCH", reject(403));
     master.set_homes(&["mars"]);
     pass(10).await;
@@ -121,7 +129,7 @@ async fn retry_never_deletes_the_node_of_the_replacement() {
 }
 
 fn deploy_coredns(cluster: &Cluster, addon: Option<&str>, replicas: u32) {
-    let annotations = addon.map(|it| json!({ "objectset.rio.cattle.io/owner-name": it }));
+    let annotations = addon.map(|owner| json!({ "objectset.rio.cattle.io/owner-name": owner }));
     let metadata = json!({ "annotations": annotations });
     cluster.put("services/kube-dns", json!({ "metadata": metadata }));
     let status = json!({ "replicas": replicas, "updatedReplicas": replicas });

@@ -45,7 +45,7 @@ async fn restart(node: &TestNode) {
 async fn cordon_of_a_stop_is_removed_before_the_node_is_ready_again() {
     let (cluster, agent) = start();
     assert_eq!(
-        Vec::from_iter(drain(&agent).await.evicted),
+        drain(&agent).await.evicted.into_iter().collect::<Vec<_>>(),
         ["n/db", "n/web"]
     );
     // A probe that started before the drain.
@@ -102,7 +102,7 @@ async fn disruption_budget_is_retried_until_the_deadline() {
         drained.remaining,
         [("n/db".into(), "error 429".into())].into()
     );
-    assert_eq!(Vec::from_iter(drained.evicted), ["n/web"]);
+    assert_eq!(drained.evicted.into_iter().collect::<Vec<_>>(), ["n/web"]);
     assert_eq!(cluster.count("GET /api/v1/pods"), 2, "one list, one watch");
 }
 

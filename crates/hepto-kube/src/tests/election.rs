@@ -15,7 +15,9 @@ fn start_masters(cluster: &Cluster) -> [TestNode; 3] {
 
 fn leaders(masters: &[TestNode]) -> Vec<&str> {
     let leaders = masters.iter().filter(|master| master.is_leader());
-    leaders.map(|it| it.context.target.node.as_str()).collect()
+    leaders
+        .map(|leader| leader.context.target.node.as_str())
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]

@@ -33,7 +33,7 @@ fn etcd_cluster() -> Cluster {
 
 async fn assert_waits_for(lock: &mut Task<LockStatus>, prefix: &str) {
     let status = lock.recv().await.unwrap();
-    let is_expected = matches!(&status, LockStatus::Waiting(it) if it.starts_with(prefix));
+    let is_expected = matches!(&status, LockStatus::Waiting(reason) if reason.starts_with(prefix));
     assert!(is_expected, "{status:?}");
 }
 
@@ -47,7 +47,8 @@ async fn time_to_acquire(lock: &mut Task<LockStatus>) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn masters_restart_one_at_a_time() {
     let cluster = etcd_cluster();
-    let [mars, venus] = ["mars", "venus"].map(|it| TestNode::start(&cluster, it, THREE_MASTERS));
+    let [mars, venus] =
+        ["mars", "venus"].map(|name| TestNode::start(&cluster, name, THREE_MASTERS));
     let mut first = mars.kube.lock_restart();
     assert_eq!(time_to_acquire(&mut first).await, 0);
     let mut second = venus.kube.lock_restart();
@@ -111,7 +112,8 @@ async fn waits_for_the_lock_are_bounded() {
 #[tokio::test(start_paused = true)]
 async fn briefly_unready_master_does_not_restart_beside_the_holder() {
     let cluster = etcd_cluster();
-    let [mars, venus] = ["mars", "venus"].map(|it| TestNode::start(&cluster, it, THREE_MASTERS));
+    let [mars, venus] =
+        ["mars", "venus"].map(|name| TestNode::start(&cluster, name, THREE_MASTERS));
     let mut first = mars.kube.lock_restart();
     assert_eq!(time_to_acquire(&mut first).await, 0);
     cluster.stop(api("mars"));
@@ -126,7 +128,8 @@ async fn briefly_unready_master_does_not_restart_beside_the_holder() {
 #[tokio::test(start_paused = true)]
 async fn broken_master_restarts_while_the_holder_waits_for_it() {
     let cluster = etcd_cluster();
-    let [mars, venus] = ["mars", "venus"].map(|it| TestNode::start(&cluster, it, THREE_MASTERS));
+    let [mars, venus] =
+        ["mars", "venus"].map(|name| TestNode::start(&cluster, name, THREE_MASTERS));
     cluster.stop(api("venus"));
     let mut first = mars.kube.lock_restart();
     assert_waits_for(&mut first, "venus serves").await;

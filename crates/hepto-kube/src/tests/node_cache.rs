@@ -21,7 +21,7 @@ async fn master_reports_all_zones_and_agent_its_own() {
     let [master, agent] = ["mars", "pluto"].map(|name| TestNode::start(&cluster, name, "mars"));
     master.set_homes(&["mars", "pluto"]);
     pass(1).await;
-    let zones = |node: &TestNode| Vec::from_iter(node.kube.report().zones.into_values());
+    let zones = |node: &TestNode| node.kube.report().zones.into_values().collect::<Vec<_>>();
     assert_eq!(zones(&master), ["mars", "pluto"]);
     assert_eq!(zones(&agent), ["pluto"]);
 }

@@ -199,7 +199,7 @@ async fn restored_claim_keeps_what_helm_needs_to_adopt_it() {
     let copy = template.clone().for_copy();
     assert!(copy.labels.is_empty());
     assert_eq!(
-        Vec::from_iter(copy.annotations.keys()),
+        copy.annotations.keys().collect::<Vec<_>>(),
         ["hepto-node/failover"]
     );
 
@@ -295,7 +295,7 @@ async fn finished_pod_is_listed_only_while_it_is_being_deleted() {
     let master = start(&cluster).await;
     let workloads = master.kube.storage().workloads("blog").await.unwrap();
     let names = [workloads.pods, workloads.awaiting_removal]
-        .map(|pods| Vec::from_iter(pods.into_iter().map(|pod| pod.name)));
+        .map(|pods| pods.into_iter().map(|pod| pod.name).collect::<Vec<_>>());
     assert_eq!(names, [["stopping"], ["stopped"]]);
 }
 

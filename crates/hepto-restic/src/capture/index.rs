@@ -139,7 +139,9 @@ fn summarize(file: &IndexFile) -> Summary {
     let chunks = blobs().filter(|blob| blob.kind == BlobKind::Data);
     let lengths = chunks.map(|blob| blob.uncompressed_length.unwrap_or(blob.length));
     Summary {
-        keys: Vec::from_iter(blobs().map(|blob| key(blob.kind, blob.id.as_bytes()))),
+        keys: blobs()
+            .map(|blob| key(blob.kind, blob.id.as_bytes()))
+            .collect(),
         data_bytes: lengths.map(u64::from).sum(),
     }
 }

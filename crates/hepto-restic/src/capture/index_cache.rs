@@ -38,14 +38,14 @@ impl IndexCache {
 
     pub fn summary(&self, file: &Id) -> Option<Summary> {
         let data = fs::read(self.0.join(file.to_hex())).ok()?;
-        let mut keys = Vec::from_iter(words(decode(&data)?));
+        let mut keys: Vec<_> = words(decode(&data)?).collect();
         let data_bytes = keys.pop()? as u64;
         Some(Summary { keys, data_bytes })
     }
 
     pub fn save_summary(&self, file: &Id, summary: &Summary) {
         let words = (summary.keys.iter().copied()).chain([summary.data_bytes.into()]);
-        let content = Vec::from_iter(words.map(u128::to_le_bytes));
+        let content: Vec<_> = words.map(u128::to_le_bytes).collect();
         self.save(&file.to_hex(), content.as_flattened());
     }
 
@@ -58,7 +58,7 @@ impl IndexCache {
 
     pub fn save_version(&self, version: Id, files: &[Id]) {
         let ids = [&version].into_iter().chain(files).map(|id| *id.as_bytes());
-        self.save(VERSION_FILE, Vec::from_iter(ids).as_flattened());
+        self.save(VERSION_FILE, ids.collect::<Vec<_>>().as_flattened());
     }
 
     /// Deletes the summaries of all other index files.

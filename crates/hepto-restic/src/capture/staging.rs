@@ -235,7 +235,7 @@ impl Staging {
         let pre_staged = self
             .pre_staged
             .remove(&(stat.device, stat.inode))
-            .filter(|it| !stat.is_sparse() && stat.size <= it.size * MAX_GROWTH);
+            .filter(|file| !stat.is_sparse() && stat.size <= file.size * MAX_GROWTH);
         let PreStaged { start, size } = pre_staged.unwrap_or(PreStaged {
             start: self.end,
             size: 0,

@@ -261,7 +261,10 @@ impl Freeze for Hooks<'_> {
     }
 
     fn changes(&mut self, volumes: &[(&Path, Option<Cursor>)]) -> Vec<Changes> {
-        Vec::from_iter(volumes.iter().map(|(_, since)| (self.on_changes)(*since)))
+        volumes
+            .iter()
+            .map(|(_, since)| (self.on_changes)(*since))
+            .collect()
     }
 
     fn freeze(&mut self, _: Duration) -> Result<()> {

@@ -85,9 +85,9 @@ fn attribute_records(node: &Node) -> Vec<u8> {
 fn sparse_map(extents: &[Extent]) -> (Vec<u8>, u64) {
     let runs = extents.chunk_by(|previous, next| is_hole(previous) == is_hole(next));
     let data = runs.filter(|run| !is_hole(&run[0]));
-    let mut regions = Vec::from_iter(
-        data.map(|run| (run[0].range.start, extent::size(run) - run[0].range.start)),
-    );
+    let mut regions: Vec<_> = data
+        .map(|run| (run[0].range.start, extent::size(run) - run[0].range.start))
+        .collect();
     // GNU tar takes the length of the file from the last region.
     regions.push((extent::size(extents), 0));
     let mut map = format!("{}\n", regions.len());

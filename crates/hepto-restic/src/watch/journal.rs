@@ -187,7 +187,7 @@ mod tests {
         let cursor = query(journal, None, 0).cursor;
         journal.record(10);
         for (hour, expected) in [
-            (47, Ok(Inodes::from_iter([10]))),
+            (47, Ok([10].into_iter().collect::<Inodes>())),
             (49, Err(FullListing::Expired)),
         ] {
             query(journal, None, hour);

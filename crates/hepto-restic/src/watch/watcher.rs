@@ -165,7 +165,10 @@ impl Watcher {
     /// Runs `action` while no events are read.
     pub(super) fn while_stalled(&self, action: impl FnOnce()) {
         let handles = lock(&self.0);
-        let _journals = Vec::from_iter(handles.iter().map(|handle| lock(&handle.0.journals)));
+        let _journals: Vec<_> = handles
+            .iter()
+            .map(|handle| lock(&handle.0.journals))
+            .collect();
         action();
     }
 }

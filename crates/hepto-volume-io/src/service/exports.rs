@@ -160,7 +160,7 @@ mod tests {
             &[5, 255, 500].map(Timestamp),
             Timestamp::EPOCH,
         );
-        let kept = Vec::from_iter(kept.iter().map(|id| id.since.0));
+        let kept: Vec<_> = kept.iter().map(|id| id.since.0).collect();
         assert_eq!(kept[..4], [10, 250, 490, 850]);
         assert_eq!(kept.len(), 3 + KEPT_NEWEST);
 

@@ -152,8 +152,10 @@ fn run(shared: &Shared, file: &StateFile<KeepImages>, mut stored: KeepImages) {
                 Err(error) if failures >= REPORTED_FAILURES => {
                     let entries = entries(&lists, None);
                     let reason = Unavailable::from(error);
-                    let unavailable =
-                        Vec::from_iter(entries.iter().map(|entry| (entry, reason.clone())));
+                    let unavailable: Vec<_> = entries
+                        .iter()
+                        .map(|entry| (entry, reason.clone()))
+                        .collect();
                     publish(shared, reports(&lists, &unavailable));
                 }
                 _ => {}

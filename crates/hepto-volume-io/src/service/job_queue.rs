@@ -91,7 +91,7 @@ impl JobQueue {
         }
         let captures = (captures.into_iter()).map(|(next, time)| (Work::Scheduled(next), time));
         let seeds = (seeds.into_iter()).map(|(next, time)| (Work::Seed(next), time));
-        let mut timed = Vec::from_iter(captures.chain(seeds));
+        let mut timed: Vec<_> = captures.chain(seeds).collect();
         timed.sort_by_key(|(_, time)| *time);
         let later = timed.split_off(timed.partition_point(|(_, time)| *time <= now.boot));
         due.extend(timed.into_iter().map(|(work, _)| work));
@@ -259,7 +259,11 @@ fn start_evictions(shared: &Shared, state: &mut State, due: &[Work]) {
 }
 
 fn start_round(shared: &Arc<Shared>, state: &mut State, members: Vec<Work>, now: Now) {
-    let nodes = Vec::from_iter(members.iter().filter_map(destination).map(str::to_owned));
+    let nodes: Vec<_> = members
+        .iter()
+        .filter_map(destination)
+        .map(str::to_owned)
+        .collect();
     let round = match &state.sandbox {
         Some(sandbox) if nodes.len() > 1 => {
             Some(Arc::new(Round::new(&shared.settings, sandbox, nodes)))

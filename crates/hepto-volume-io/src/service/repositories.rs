@@ -195,7 +195,10 @@ fn mark_diverged(shared: &Shared, volume: VolumeId) -> Result<(), StoreError> {
     shared.state().histories.remove(&volume);
     store.mark_diverged(
         &id,
-        &Vec::from_iter(entries.iter().map(|entry| entry.snapshot)),
+        &entries
+            .iter()
+            .map(|entry| entry.snapshot)
+            .collect::<Vec<_>>(),
     )
 }
 

@@ -39,7 +39,9 @@ impl Round {
     pub fn request(&self, capture: &Capture) -> hepto_restic::Round {
         let peers = capture.volumes.iter().map(|(id, _)| {
             let others = self.nodes.iter().filter(|node| **node != capture.to);
-            Vec::from_iter(others.map(|node| self.caches.join(cache_name(*id, node))))
+            others
+                .map(|node| self.caches.join(cache_name(*id, node)))
+                .collect::<Vec<_>>()
         });
         hepto_restic::Round {
             directory: self.caches.join(&self.name),

@@ -144,7 +144,9 @@ fn job_problems(node: &Node) -> impl Iterator<Item = Diagnostic> {
             .volumes()
             .into_iter()
             .filter_map(|id| node.assignment(id));
-        let names = Vec::from_iter(assignments.map(|assignment| assignment.volume.name()));
+        let names: Vec<_> = assignments
+            .map(|assignment| assignment.volume.name())
+            .collect();
         (!names.is_empty()).then(|| diagnostic!(W_BACKUP_JOB, volume = names.join(", "), error))
     })
 }

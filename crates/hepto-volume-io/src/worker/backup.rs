@@ -201,7 +201,10 @@ impl Backup {
             volumes: sources,
             hostname: self.hostname.clone(),
             capture_id: self.capture_id.clone(),
-            tags: Vec::from_iter(kind.map(|kind| kind.name().to_owned())),
+            tags: kind
+                .map(|kind| kind.name().to_owned())
+                .into_iter()
+                .collect(),
             limits: self.limits,
         };
         Ok((remotes, request))
@@ -259,7 +262,11 @@ impl Backup {
             live_reason: captured.live_reason,
             frozen_for: captured.frozen_for,
             missed_change: (captured.missed_change).map(|path| context.describe(path.display())),
-            uploaded_bytes: captured.snapshots.iter().map(|it| it.uploaded_bytes).sum(),
+            uploaded_bytes: captured
+                .snapshots
+                .iter()
+                .map(|snapshot| snapshot.uploaded_bytes)
+                .sum(),
         })
     }
 

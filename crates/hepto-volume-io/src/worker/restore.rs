@@ -161,7 +161,7 @@ impl Check {
         match cause {
             RestoreError::UnknownPath { suggestions, .. } if !suggestions.is_empty() => {
                 let paths = suggestions.iter().map(|path| path.to_string_lossy());
-                let suggestions = Vec::from_iter(paths).join(", ");
+                let suggestions = paths.collect::<Vec<_>>().join(", ");
                 diagnostic!(
                     E_BACKUP_RESTORE::similar_path,
                     volume,

@@ -139,7 +139,7 @@ impl PodFreeze {
     fn find_pods(&self) -> Result<Vec<Cgroup>, Error> {
         let directories = self.directories.iter();
         let paths: Vec<_> = directories
-            .flat_map(|it| [hide::hidden_path(it), it.clone()])
+            .flat_map(|directory| [hide::hidden_path(directory), directory.clone()])
             .collect();
         let users = pods::users(&self.sandbox, &paths);
         let users = users.map_err(Error::io("read the mounts of", &self.sandbox.init))?;

@@ -155,9 +155,9 @@ async fn rollback_needs_argo_cd_not_to_sync_automatically() {
         "status": { "resources": [resource] },
     });
     let edits: [fn(&mut Value); 3] = [
-        |it| it["metadata"]["annotations"][SKIP_RECONCILE] = "true".into(),
-        |it| it["spec"]["syncPolicy"]["automated"]["enabled"] = false.into(),
-        |it| it["spec"]["syncPolicy"] = json!({}),
+        |object| object["metadata"]["annotations"][SKIP_RECONCILE] = "true".into(),
+        |object| object["spec"]["syncPolicy"]["automated"]["enabled"] = false.into(),
+        |object| object["spec"]["syncPolicy"] = json!({}),
     ];
     for edit in edits {
         let mut application = application.clone();
@@ -203,7 +203,7 @@ async fn helm_chart_and_its_manifest_file_are_named() {
     let (fixture, export) = upgraded("helm.cattle.io", "HelmChart", chart(1), release).await;
     fixture.put("helmcharts/site", chart(2));
     let managers = fixture.restore(&export, true).await.unwrap().managers;
-    let names = Vec::from_iter(managers.iter().map(|manager| &manager.name));
+    let names: Vec<_> = managers.iter().map(|manager| &manager.name).collect();
     assert_eq!(names, ["the HelmChart blog/site", "the k3s manifest site"]);
 }
 
@@ -232,7 +232,7 @@ async fn scope_spares_the_neighbours_and_ignores_their_managers() {
     export.objects.extend(
         added
             .into_iter()
-            .filter(|it| matches!(it.name(), "wiki" | "smtp")),
+            .filter(|added| matches!(added.name(), "wiki" | "smtp")),
     );
     fixture.put("deployments/wiki", web("2", json!({})));
     for key in ["secrets/smtp", "secrets/wiki-new", "secrets/web-new"] {

@@ -30,7 +30,7 @@ fn ingress(name: &str, services: &[&str]) -> Value {
     let paths = services
         .iter()
         .map(|name| json!({ "backend": { "service": { "name": name } } }));
-    let spec = json!({ "rules": [{ "http": { "paths": Vec::from_iter(paths) } }] });
+    let spec = json!({ "rules": [{ "http": { "paths": paths.collect::<Vec<_>>() } }] });
     item(
         "networking.k8s.io/v1 Ingress",
         name,
@@ -82,7 +82,9 @@ fn namespace() -> Vec<Value> {
 fn members(objects: &[Value], filter: &Filter) -> [String; 2] {
     let members = Graph::new(objects.iter()).members(filter);
     let text = |titles| {
-        Vec::from_iter(titles)
+        titles
+            .into_iter()
+            .collect::<Vec<_>>()
             .join(" ")
             .replace("PersistentVolumeClaim", "Claim")
     };

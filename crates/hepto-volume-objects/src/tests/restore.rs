@@ -32,7 +32,7 @@ pub fn group(name: &str, kinds: &[&str]) -> Value {
             "scope": "Namespaced", "verbs": ["create", "list"],
         })
     });
-    let version = json!({ "version": "v1", "resources": Vec::from_iter(resources) });
+    let version = json!({ "version": "v1", "resources": resources.collect::<Vec<_>>() });
     json!({ "metadata": { "name": name }, "versions": [version] })
 }
 
@@ -41,7 +41,12 @@ fn stale_group(name: &str) -> Value {
 }
 
 fn titles(export: &Export) -> String {
-    Vec::from_iter(export.objects.iter().map(Object::title)).join(" ")
+    export
+        .objects
+        .iter()
+        .map(Object::title)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn owned_by_widget() -> Value {
@@ -262,7 +267,7 @@ async fn evicted_pods_are_not_counted_against_the_limit() {
     fixture.put("widgets/report", owned_by("web"));
     let live = fixture.read().await.unwrap();
     // The limit applies to what is kept in memory.
-    let kept = Vec::from_iter(live.all().map(Object::title));
+    let kept: Vec<_> = live.all().map(Object::title).collect();
     assert_eq!(kept, ["Secret/login", "Deployment/web", "Widget/one"]);
 }
 

@@ -107,7 +107,9 @@ fn members_of_a_stateful_set_must_be_from_one_instant() {
     let check = |names: [&str; 2], primaries: [&str; 2]| {
         let claims = [(None, &[(100, 1)][..])];
         let histories = [0, 1].map(|index| history(names[index], primaries[index], &claims, 1));
-        let points = histories.each_ref().map(|it| it.snapshots.first().cloned());
+        let points = histories
+            .each_ref()
+            .map(|history| history.snapshots.first().cloned());
         crate::instants::check(&histories.each_ref(), &points).is_ok()
     };
     assert!(!check(["data-db-0", "data-db-1"], ["venus", "pluto"]));

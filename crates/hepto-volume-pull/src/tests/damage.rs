@@ -44,8 +44,8 @@ fn imported_files(rebuild: &Rebuild) -> Vec<String> {
     let mut archive = tar::Archive::new(&exported[..]);
     let entries = archive.entries().unwrap().map(Result::unwrap);
     let files = entries.filter(|entry| entry.header().entry_type().is_file());
-    let names = files.map(|it| {
-        it.path()
+    let names = files.map(|file| {
+        file.path()
             .unwrap()
             .file_name()
             .unwrap()
@@ -246,7 +246,7 @@ fn rebuild_recovers_the_readable_files_and_names_the_others() {
         flip(&copy.join(&path));
         let rebuild = select(&fixture.root());
         let recovered = rebuild.volumes.first().map(|_| imported_files(&rebuild));
-        let errors = String::from_iter(rebuild.errors.iter().map(Diagnostic::message));
+        let errors: String = rebuild.errors.iter().map(Diagnostic::message).collect();
         assert_eq!(
             errors.contains("blog/data"),
             recovered.as_ref() != Some(&all)

@@ -76,13 +76,18 @@ pub fn impact(group: Group, kind: &OperationKind, pods: &Pods) -> Impact {
         }
         impact.instances.insert(workload, count);
     }
-    impact.replaced = Vec::from_iter(BTreeSet::from_iter(impact.replaced));
+    impact.replaced = impact
+        .replaced
+        .into_iter()
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect();
     if matches!(kind, OperationKind::Failover { .. }) {
         let lost = group
             .others()
-            .filter(|it| it.node.as_deref() == Some(group.primary()));
-        let replicas = lost.filter(|it| view.is_replicated(it.volume.id));
-        let names = replicas.map(|it| it.volume.name());
+            .filter(|other| other.node.as_deref() == Some(group.primary()));
+        let replicas = lost.filter(|assignment| view.is_replicated(assignment.volume.id));
+        let names = replicas.map(|assignment| assignment.volume.name());
         impact.remaining = names
             .filter(|name| !impact.replaced.contains(name))
             .collect();

@@ -48,7 +48,7 @@ pub(super) fn plan_operation(
         OperationKind::Failover { to, .. } => to.as_deref(),
         _ => None,
     };
-    if let Some(name) = target.filter(|it| !world.view.cluster.nodes.contains_key(*it)) {
+    if let Some(name) = target.filter(|target| !world.view.cluster.nodes.contains_key(*target)) {
         return Err(diagnostic!(E_VOLUME_UNKNOWN::node, name));
     }
     group.check(&kind, pods)?;
@@ -127,7 +127,7 @@ pub(super) fn plan_operation(
         objects: None,
         unready: readiness::count(unready),
         application: volumes[0].volume.application(),
-        volumes: volumes.iter().map(|it| it.volume.name()).collect(),
+        volumes: volumes.iter().map(|volume| volume.volume.name()).collect(),
         primary: group.primary().into(),
         target,
         backup_times,

@@ -19,33 +19,33 @@ const MIN_ID_DIGITS: usize = 8;
 /// Returns a volume's assignment, or `None` if the volume exists but has none. An existing claim
 /// takes precedence over a deleted one of the same name.
 pub fn find_volume<'a>(view: &'a View, name: &str) -> Result<Option<&'a Assignment>, Diagnostic> {
-    let is_named = |it: &&Assignment| {
-        let has_id = name.len() >= MIN_ID_DIGITS && it.id().to_string().starts_with(name);
-        !it.is_purged() && (has_id || it.volume.name() == name)
+    let is_named = |assignment: &&Assignment| {
+        let has_id = name.len() >= MIN_ID_DIGITS && assignment.id().to_string().starts_with(name);
+        !assignment.is_purged() && (has_id || assignment.volume.name() == name)
     };
-    let recency = |it: &&Assignment| match it.lifecycle {
+    let recency = |assignment: &&Assignment| match assignment.lifecycle {
         Lifecycle::Bound => Timestamp::MAX,
         Lifecycle::Deleted(time) => time,
         _ => Timestamp::EPOCH,
     };
     match view.assignments().filter(is_named).max_by_key(recency) {
         Some(assignment) => Ok(Some(assignment)),
-        None if view.found.values().any(|it| it.volume.name() == name) => Ok(None),
+        None if view.found.values().any(|found| found.volume.name() == name) => Ok(None),
         None => Err(diagnostic!(E_VOLUME_UNKNOWN::volume, name)),
     }
 }
 
 /// Returns the application that a namespace or a volume names.
 pub fn find_application(view: &View, name: &str) -> Result<String, Diagnostic> {
-    let mut found = view.found.values().map(|it| &it.volume);
-    if view.records.contains_key(name) || found.clone().any(|it| it.application() == name) {
+    let mut found = view.found.values().map(|found| &found.volume);
+    if view.records.contains_key(name) || found.clone().any(|found| found.application() == name) {
         return Ok(name.into());
     }
     match find_volume(view, name) {
         Ok(Some(assignment)) => Ok(assignment.volume.application()),
         Ok(None) => Ok(found
-            .find(|it| it.name() == name)
-            .map(|it| it.application())
+            .find(|found| found.name() == name)
+            .map(|found| found.application())
             .unwrap_or_default()),
         Err(error) if name.contains('/') => Err(error),
         Err(_) => Err(diagnostic!(E_VOLUME_UNKNOWN::namespace, name)),
@@ -60,9 +60,16 @@ pub fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignm
     let unassigned = || diagnostic!(E_VOLUME_REFUSED::no_backup_node, volume = name);
     let record = view.records.get(&application).ok_or_else(unassigned)?;
     check_idle(record, &application)?;
-    let is_included = |it: &&Assignment| it.lifecycle == Lifecycle::Bound && it.interval.is_some();
+    let is_included = |assignment: &&Assignment| {
+        assignment.lifecycle == Lifecycle::Bound && assignment.interval.is_some()
+    };
     let included = record.assignments().filter(is_included);
-    let on = |node: &str| -> Vec<_> { included.clone().filter(|it| it.primary == node).collect() };
+    let on = |node: &str| -> Vec<_> {
+        included
+            .clone()
+            .filter(|assignment| assignment.primary == node)
+            .collect()
+    };
     let whole: Option<Vec<_>> = match command {
         Command::Restore { points, .. }
         | Command::Undelete { points, .. }
@@ -86,7 +93,7 @@ pub fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignm
         let may_fail_over = |id| replicas::may_fail_over(world, id);
         if matches!(command, Command::Failover { .. }) {
             let wanted = named.map_or(
-                volumes.iter().any(|it| may_fail_over(it.id())),
+                volumes.iter().any(|volume| may_fail_over(volume.id())),
                 may_fail_over,
             );
             volumes.retain(|volume| may_fail_over(volume.id()) == wanted);
@@ -103,7 +110,10 @@ pub fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignm
             _ => Ok(vec![assignment]),
         };
     }
-    let all: BTreeSet<&str> = included.clone().map(|it| it.primary.as_str()).collect();
+    let all: BTreeSet<&str> = included
+        .clone()
+        .map(|assignment| assignment.primary.as_str())
+        .collect();
     let is_meant = |node: &&str| match command {
         Command::Move { to, .. } => node != to,
         _ => {
@@ -116,12 +126,12 @@ pub fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignm
     let needs_backup = |node: &&str| {
         on(node)
             .iter()
-            .any(|it| replicas::may_fail_over(world, it.id()))
+            .any(|assignment| replicas::may_fail_over(world, assignment.id()))
     };
     if matches!(command, Command::Failover { .. }) && meant.iter().any(needs_backup) {
         meant.retain(needs_backup);
     }
-    match (&meant[..], &Vec::from_iter(all)[..]) {
+    match (&meant[..], &all.into_iter().collect::<Vec<_>>()[..]) {
         (_, []) => Err(unassigned()),
         ([node], _) | (_, [node]) => Ok(together(node, None)),
         (_, all) => {

@@ -7,7 +7,11 @@ use crate::model::{Cancel, Operation, Record, TaskId};
 
 /// Fails while an operation is in progress.
 pub fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> {
-    match record.operation.as_ref().map(|it| it.kind.name()) {
+    match record
+        .operation
+        .as_ref()
+        .map(|operation| operation.kind.name())
+    {
         Some(operation) => Err(diagnostic!(E_VOLUME_BUSY, application, operation)),
         None => Ok(()),
     }
@@ -16,15 +20,20 @@ pub fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> 
 /// Adds the operation to the record, unless the plan is out of date.
 pub fn submit_to(record: &mut Record, plan: &Plan, id: TaskId) -> Result<(), Diagnostic> {
     // A request that was retried may have succeeded the first time.
-    let known = record.operation.iter().map(|it| it.id);
+    let known = record.operation.iter().map(|operation| operation.id);
     if known
-        .chain(record.finished.iter().map(|it| it.id))
-        .any(|it| it == id)
+        .chain(record.finished.iter().map(|finished| finished.id))
+        .any(|other| other == id)
     {
         return Ok(());
     }
     check_idle(record, &plan.application)?;
-    let primary = |id| record.volumes.get(id).map(|it| &it.assignment.primary);
+    let primary = |id| {
+        record
+            .volumes
+            .get(id)
+            .map(|volume| &volume.assignment.primary)
+    };
     if plan
         .primaries
         .iter()

@@ -27,8 +27,12 @@ pub fn parse(cluster: &Cluster) -> BTreeMap<String, AllowedNodes> {
     let mut all = BTreeMap::new();
     for (application, claim, annotations) in namespaces.chain(claims) {
         for (annotation, value) in annotations.iter().filter(|(name, _)| is_similar(name)) {
-            let names =
-                Vec::from_iter(value.trim().trim_end_matches(',').split(',').map(str::trim));
+            let names: Vec<_> = value
+                .trim()
+                .trim_end_matches(',')
+                .split(',')
+                .map(str::trim)
+                .collect();
             let allowed = all
                 .entry(application.clone())
                 .or_insert_with(|| AllowedNodes {

@@ -57,7 +57,7 @@ struct Parser<'a> {
 
 impl Parser<'_> {
     fn get<T>(&mut self, name: &str, valid: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
-        let text = self.sources.iter().find_map(|it| it.get(name))?;
+        let text = self.sources.iter().find_map(|source| source.get(name))?;
         let parsed = parse(text);
         if parsed.is_none() {
             let value = format!("{:?}", text.chars().take(40).collect::<String>());
@@ -72,7 +72,9 @@ impl Parser<'_> {
     fn duration(&mut self, name: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
         let valid = format!("{}s .. 7d", range.start().as_secs());
         let parse = |text: &str| hepto_base::units::parse_duration(text).ok();
-        self.get(name, &valid, |it| parse(it).filter(|it| range.contains(it)))
+        self.get(name, &valid, |other| {
+            parse(other).filter(|value| range.contains(value))
+        })
     }
 }
 
@@ -94,11 +96,11 @@ impl Policy {
             sources,
             problems: Vec::new(),
         };
-        let is_enabled = parser.get(BACKUP, "true, false", |it| it.parse().ok()) != Some(false);
+        let is_enabled = parser.get(BACKUP, "true, false", |text| text.parse().ok()) != Some(false);
         let interval = parser
             .duration(INTERVAL, INTERVALS)
             .unwrap_or(DEFAULT_INTERVAL);
-        let is_automatic = parser.get(FAILOVER, "manual, automatic", |it| match it {
+        let is_automatic = parser.get(FAILOVER, "manual, automatic", |text| match text {
             "manual" => Some(false),
             "automatic" => Some(true),
             _ => None,

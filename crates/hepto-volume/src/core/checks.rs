@@ -71,7 +71,7 @@ impl<'a> Group<'a> {
 
     /// Returns the backup nodes of its volumes.
     pub fn backup_nodes(&self) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
-        let nodes = self.volumes.iter().flat_map(|it| &it.backup_nodes);
+        let nodes = self.volumes.iter().flat_map(|volume| &volume.backup_nodes);
         nodes.map(String::as_str)
     }
 
@@ -111,7 +111,10 @@ impl<'a> Group<'a> {
                 .iter()
                 .all(|volume| peers.has_directory(volume));
         }
-        let mut reports = self.volumes.iter().flat_map(|it| peers.holders(it.id()));
+        let mut reports = self
+            .volumes
+            .iter()
+            .flat_map(|volume| peers.holders(volume.id()));
         reports.any(|(node, report)| report.is_primary_alive && peers.is_reachable(node))
     }
 
@@ -243,13 +246,13 @@ impl<'a> Group<'a> {
         condition: impl Fn(&Assignment) -> bool,
         error: impl FnOnce(String) -> Diagnostic,
     ) -> Result<(), Diagnostic> {
-        let offender = self.volumes.iter().find(|it| !condition(it));
-        offender.map_or(Ok(()), |it| Err(error(it.volume.name())))
+        let offender = self.volumes.iter().find(|volume| !condition(volume));
+        offender.map_or(Ok(()), |assignment| Err(error(assignment.volume.name())))
     }
 
     fn check_bound(&self) -> Result<(), Diagnostic> {
         self.check_each(
-            |it| it.lifecycle == Lifecycle::Bound,
+            |assignment| assignment.lifecycle == Lifecycle::Bound,
             |volume| diagnostic!(E_VOLUME_REFUSED::deleted, volume),
         )?;
         // The controller recreates a missing PersistentVolume, unless its claim is excluded.
@@ -264,7 +267,7 @@ impl<'a> Group<'a> {
 
     fn check_claims(&self) -> Result<(), Diagnostic> {
         self.check_each(
-            |it| it.volume.claim().is_some(),
+            |assignment| assignment.volume.claim().is_some(),
             |volume| diagnostic!(E_VOLUME_REFUSED::directory, volume),
         )
     }
@@ -278,7 +281,7 @@ impl<'a> Group<'a> {
 
     fn check_backup_nodes(&self) -> Result<(), Diagnostic> {
         self.check_each(
-            |it| !it.backup_nodes.is_empty(),
+            |assignment| !assignment.backup_nodes.is_empty(),
             |volume| diagnostic!(E_VOLUME_REFUSED::no_backup_node, volume),
         )
     }
@@ -314,7 +317,7 @@ impl<'a> Group<'a> {
                 .volumes
                 .iter()
                 .filter(|volume| nodes.get(&volume.id()) == Some(node));
-            let volumes = &Vec::from_iter(volumes.copied());
+            let volumes = &volumes.copied().collect::<Vec<_>>();
             let part = Group {
                 world: self.world,
                 volumes,
@@ -340,15 +343,16 @@ impl<'a> Group<'a> {
 
     fn check_name_is_free(&self, namespace: &str, claim: &str) -> Result<(), Diagnostic> {
         let mut claims = self.world.view.claims.values();
-        let is_free = !claims.any(|it| it.namespace == namespace && it.name == claim);
+        let is_free = !claims.any(|other| other.namespace == namespace && other.name == claim);
         require(is_free, || self.name_taken(namespace, claim))
     }
 
     /// Returns the error for a new claim whose name another claim has.
     pub fn name_taken(&self, namespace: &str, claim: &str) -> Diagnostic {
         let volume = format!("{namespace}/{claim}");
-        let is_original =
-            |it: &&Assignment| it.volume.name() == volume && !self.world.view.exists(it.id());
+        let is_original = |assignment: &&Assignment| {
+            assignment.volume.name() == volume && !self.world.view.exists(assignment.id())
+        };
         if self.volumes.iter().any(is_original) {
             diagnostic!(E_VOLUME_RECREATED::meanwhile, volume)
         } else {
@@ -379,7 +383,7 @@ impl<'a> Group<'a> {
     pub fn source(&self, node: &str) -> Result<&'a str, Diagnostic> {
         self.check_backup_nodes()?;
         let World { view, peers, .. } = self.world;
-        let is_common = |it: &&str| self.volumes.iter().all(|one| one.is_backup_node(it));
+        let is_common = |node: &&str| self.volumes.iter().all(|one| one.is_backup_node(node));
         let usable = self.backup_nodes().filter(is_common);
         // An excluded claim keeps its backup nodes, even if they are no longer allowed.
         let application = &self.volumes[0].volume.application();
@@ -418,7 +422,7 @@ impl<'a> Group<'a> {
     ) -> Result<(), Diagnostic> {
         self.check_disks(node)?;
         let object = self.world.view.cluster.nodes.get(node);
-        let is_schedulable = object.is_some_and(|it| it.is_ready && !it.is_cordoned);
+        let is_schedulable = object.is_some_and(|object| object.is_ready && !object.is_cordoned);
         require(is_schedulable, || {
             diagnostic!(E_VOLUME_REFUSED::not_ready, node)
         })?;

@@ -85,7 +85,7 @@ impl Controller {
             .flat_map(|peer| peer.volume_ids.keys());
         all.extend(reported.cloned());
         all.extend(view.records.keys().cloned());
-        all.retain(|it| view.is_in_use() && !view.unreadable.contains(it));
+        all.retain(|name| view.is_in_use() && !view.unreadable.contains(name));
         all
     }
 
@@ -175,7 +175,10 @@ impl Controller {
 
     /// Returns how soon a timer may need another reconciliation.
     pub fn tick(view: &View) -> Option<Duration> {
-        let is_busy = view.records.values().any(|it| it.operation.is_some());
+        let is_busy = view
+            .records
+            .values()
+            .any(|record| record.operation.is_some());
         let is_idle = view.records.is_empty() && view.found.is_empty();
         (!is_idle).then_some(Duration::from_secs(if is_busy { 1 } else { 5 }))
     }

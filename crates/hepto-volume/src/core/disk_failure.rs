@@ -36,7 +36,7 @@ fn describe(node: &str, report: &Report, failure: &DiskFailure) -> Diagnostic {
         }
         applications.insert(application);
     }
-    let applications = Vec::from_iter(applications).join(", ");
+    let applications = applications.into_iter().collect::<Vec<_>>().join(", ");
     let commands = if commands.len() > 1 {
         format!("`hepto-node volume failover --all-from {node}`")
     } else {

@@ -27,7 +27,7 @@ pub fn describe<'a>(
             paths.extend(newest.excluded.iter().map(printable));
         }
         if !paths.is_empty() {
-            let paths = Vec::from_iter(paths).join(", ");
+            let paths = paths.into_iter().collect::<Vec<_>>().join(", ");
             parts.push(format!("{paths} in {}", assignment.volume.name()));
         }
     }

@@ -60,7 +60,12 @@ mod tests {
                 ..pod("Deployment/replicas", Some("old"), None)
             },
         ];
-        let restarted = |is_failover| Vec::from_iter(misplaced(&pods, is_failover).unwrap());
+        let restarted = |is_failover| {
+            misplaced(&pods, is_failover)
+                .unwrap()
+                .into_iter()
+                .collect::<Vec<_>>()
+        };
         assert_eq!(restarted(false), ["Deployment/cache", "Deployment/web"]);
         assert_eq!(restarted(true), ["Deployment/web"]);
     }

@@ -58,7 +58,7 @@ fn newest_first<'a>(
     is_match: &dyn Fn(&Entry) -> bool,
 ) -> Vec<&'a Entry> {
     let record = view.records.get(application).into_iter();
-    let mut entries = Vec::from_iter(record.flat_map(|record| record.volumes.values()));
+    let mut entries: Vec<_> = record.flat_map(|record| record.volumes.values()).collect();
     entries.retain(|entry| !entry.assignment.is_purged() && is_match(entry));
     entries.sort_by_key(|entry| Reverse(entry.recency(view)));
     entries
@@ -88,13 +88,13 @@ impl<'a> Generations<'a> {
     pub fn of_database(world: World<'a>, application: &str, instance: Instance) -> Generations<'a> {
         let view = world.view;
         let entries = newest_first(view, application, &|entry| {
-            Instance::of(&entry.template).is_some_and(|it| it.is_same_part(instance))
+            Instance::of(&entry.template).is_some_and(|other| other.is_same_part(instance))
         });
         let mut members = view.members(application, instance.database);
         members.retain(|member| member.instance.is_same_part(instance));
         let present = members
             .into_iter()
-            .max_by_key(|it| (it.instance.is_primary, it.instance.is_initialized));
+            .max_by_key(|member| (member.instance.is_primary, member.instance.is_initialized));
         Generations {
             world,
             present: present.map(|member| member.id),
@@ -165,7 +165,8 @@ impl<'a> Generations<'a> {
                 Some(newest) => entry.is_current(newest),
                 None => assignment.has_backup && nodes.any(|node| peers.report(node).is_none()),
             };
-            let is_replica = Instance::of(&entry.template).is_some_and(|it| !it.is_primary);
+            let is_replica =
+                Instance::of(&entry.template).is_some_and(|instance| !instance.is_primary);
             has_backup && !is_replica && !view.exists(assignment.id())
         })
     }

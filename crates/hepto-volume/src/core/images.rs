@@ -66,7 +66,10 @@ pub fn protected_volumes<'a>(world: World<'a>, application: &str) -> Vec<&'a Ass
         return Vec::new();
     }
     let record = world.view.records.get(application);
-    let mut volumes = Vec::from_iter(record.into_iter().flat_map(|record| record.assignments()));
+    let mut volumes: Vec<_> = record
+        .into_iter()
+        .flat_map(|record| record.assignments())
+        .collect();
     volumes
         .retain(|volume| volume.lifecycle == Lifecycle::Bound && volume.volume.claim().is_some());
     volumes.retain(|volume| volume.interval.is_some() && !volume.backup_nodes.is_empty());
@@ -117,7 +120,11 @@ pub fn obstacle(world: World, application: &str, node: &str) -> Option<Diagnosti
 pub fn problems(world: World, application: &str) -> Vec<Diagnostic> {
     let volumes = protected_volumes(world, application);
     let mut problems = Vec::new();
-    for node in BTreeSet::from_iter(volumes.iter().flat_map(|volume| volume.participants())) {
+    for node in volumes
+        .iter()
+        .flat_map(|volume| volume.participants())
+        .collect::<BTreeSet<_>>()
+    {
         if world.peers.is_reachable(node) && !keeps_images(world, node) {
             problems.push(diagnostic!(W_IMAGE_RECOVERY::old_node, application, node));
         } else if keeps_images(world, node)

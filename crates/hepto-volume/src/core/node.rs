@@ -245,7 +245,7 @@ impl Node {
         let count = self.saved.volumes.len();
         self.saved.volumes.retain(|id, entry| {
             let facts = self.facts.volumes.get(id);
-            let has_repository = facts.is_some_and(|it| it.repository.is_some());
+            let has_repository = facts.is_some_and(|facts| facts.repository.is_some());
             !entry.assignment.is_purged() || entry.has_directories() || has_repository
         });
         self.is_unsaved |= self.saved.volumes.len() != count;
@@ -290,7 +290,8 @@ impl Node {
         if entry.stores_password(&self.name) {
             entry.password = password;
         } else if entry.restores(&self.name) {
-            self.passwords.extend(password.map(|it| (id, it)));
+            self.passwords
+                .extend(password.map(|password| (id, password)));
         }
         if let Some(exclusions) = delivery.exclusions {
             entry.set_exclusions(exclusions);
@@ -316,7 +317,7 @@ impl Node {
         let require = |condition: bool, denied| if condition { Ok(()) } else { Err(denied) };
         let Access::Append(kind, epoch) = access else {
             let mut entries = self.saved.volumes.values();
-            let is_involved = assignment.participants().any(|it| it == peer)
+            let is_involved = assignment.participants().any(|node| node == peer)
                 || entries.any(|successor| successor.source(peer) == Some(volume));
             return require(is_involved, Denied::NotPrimary);
         };
@@ -336,7 +337,9 @@ impl Node {
     /// [`Job::SetAside`] or with [`Gate::Open`], there may be no directory.
     pub fn gates(&self, now: Now) -> BTreeMap<VolumeId, Gate> {
         let gates = self.saved.volumes.iter();
-        gates.map(|(id, it)| (*id, self.gate(it, now))).collect()
+        gates
+            .map(|(id, entry)| (*id, self.gate(entry, now)))
+            .collect()
     }
 
     fn gate(&self, entry: &Entry, now: Now) -> Gate {
@@ -423,7 +426,8 @@ impl Node {
         facts.standby_error = self.reported_error(&Job::UpdateStandby(id));
         let uses_password = entry.stores_password(&self.name) || entry.restores(&self.name);
         let failures = self.failures.iter();
-        let failures = failures.filter(|it| it.job.is_task() && it.job.volumes().contains(&id));
+        let failures =
+            failures.filter(|failure| failure.job.is_task() && failure.job.volumes().contains(&id));
         let failure = failures.max_by_key(|failure| (failure.error.is_permanent(), failure.count));
         let diverged = entry.copies.values().filter(|copy| copy.is_diverged());
         VolumeReport {

@@ -17,7 +17,10 @@ fn volumes<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignment> {
         return Vec::new();
     }
     let record = world.view.records.get(application);
-    let mut all = Vec::from_iter(record.into_iter().flat_map(|record| record.assignments()));
+    let mut all: Vec<_> = record
+        .into_iter()
+        .flat_map(|record| record.assignments())
+        .collect();
     all.retain(|volume| {
         volume.lifecycle == Lifecycle::Bound
             && volume.interval.is_some()
@@ -77,7 +80,10 @@ pub fn destinations(world: World, application: &str) -> Holders {
 /// Returns why the application's objects are not on all of its backup nodes.
 pub fn problems(world: World, application: &str) -> Vec<Diagnostic> {
     let volumes = volumes(world, application);
-    let nodes = BTreeSet::from_iter(volumes.iter().flat_map(|volume| &volume.backup_nodes));
+    let nodes: BTreeSet<_> = volumes
+        .iter()
+        .flat_map(|volume| &volume.backup_nodes)
+        .collect();
     if nodes.is_empty() {
         return Vec::new();
     }

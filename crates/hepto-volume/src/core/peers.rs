@@ -103,14 +103,14 @@ impl Peers {
                 peer.volume_ids.entry(application).or_default().push(*id);
             }
             let track = |old: &BTreeMap<VolumeId, Duration>, holds: fn(&VolumeFacts) -> bool| {
-                let volumes = peer.report.iter().flat_map(|it| &it.volumes);
+                let volumes = peer.report.iter().flat_map(|report| &report.volumes);
                 let ids = volumes
-                    .filter(|(_, it)| holds(&it.facts))
+                    .filter(|(_, volume)| holds(&volume.facts))
                     .map(|(id, _)| *id);
                 ids.map(|id| (id, old.get(&id).copied().unwrap_or(sent)))
                     .collect()
             };
-            peer.unreadable_since = track(&peer.unreadable_since, |it| it.is_unreadable);
+            peer.unreadable_since = track(&peer.unreadable_since, |track| track.is_unreadable);
             peer.full_since = track(&peer.full_since, |facts| {
                 facts.is_full || facts.is_store_unavailable
             });
@@ -184,8 +184,11 @@ impl Peers {
     /// Returns every node's reports of every volume.
     pub fn volumes(&self) -> impl Iterator<Item = (&str, &VolumeReport)> + Clone {
         self.0.iter().flat_map(|(node, peer)| {
-            let volumes = peer.report.iter().flat_map(|it| it.volumes.values());
-            volumes.map(move |it| (node.as_str(), it))
+            let volumes = peer
+                .report
+                .iter()
+                .flat_map(|report| report.volumes.values());
+            volumes.map(move |volume| (node.as_str(), volume))
         })
     }
 
@@ -206,7 +209,7 @@ impl Peers {
     /// Returns the node's report, if the node has stored exactly this assignment.
     pub fn confirmed(&self, node: &str, assignment: &Assignment) -> Option<&VolumeReport> {
         let report = self.volume(node, assignment.id());
-        report.filter(|it| it.assignment.signature == assignment.signature)
+        report.filter(|report| report.assignment.signature == assignment.signature)
     }
 
     /// Returns whether the node has responded to the last request.
@@ -218,20 +221,20 @@ impl Peers {
     pub fn is_failing(&self, node: &str) -> bool {
         self.0
             .get(node)
-            .is_some_and(|it| it.failing_since.is_some())
+            .is_some_and(|peer| peer.failing_since.is_some())
     }
 
     /// Returns whether the node is online without the volume service. After a downgrade, it runs its
     /// pods and enforces no lease.
     pub fn is_refusing(&self, node: &str) -> bool {
-        self.0.get(node).is_some_and(|it| it.is_refusing)
+        self.0.get(node).is_some_and(|peer| peer.is_refusing)
     }
 
     /// Returns whether a request that was sent at `since` or later has completed.
     pub fn is_polled_since(&self, node: &str, since: Duration) -> bool {
         self.0
             .get(node)
-            .is_some_and(|it| it.polled_at >= Some(since))
+            .is_some_and(|peer| peer.polled_at >= Some(since))
     }
 
     /// Returns for how long all requests to the node have failed.
@@ -243,7 +246,7 @@ impl Peers {
     /// Returns whether the primary has reported that its directory is gone.
     pub fn is_missing(&self, assignment: &Assignment) -> bool {
         let report = self.volume(&assignment.primary, assignment.id());
-        report.is_some_and(|it| it.state == LocalState::Missing)
+        report.is_some_and(|report| report.state == LocalState::Missing)
     }
 
     /// Returns whether the primary has reported that it has the directory.
@@ -294,7 +297,9 @@ impl Peers {
 
     /// Returns the newest regular snapshot on any node.
     pub fn newest(&self, volume: VolumeId) -> Option<&Snapshot> {
-        let newest = self.holders(volume).filter_map(|it| it.1.newest().first());
+        let newest = self
+            .holders(volume)
+            .filter_map(|(_, report)| report.newest().first());
         newest.max_by_key(|snapshot| snapshot.age_key())
     }
 }

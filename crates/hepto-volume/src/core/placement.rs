@@ -52,7 +52,10 @@ impl<'a> World<'a> {
     /// The node's own report decides, because a new Node object has no annotations yet.
     fn has_withdrawn(&self, node: &str) -> bool {
         self.view.cluster.removed.contains(node)
-            || self.peers.report(node).is_some_and(|it| it.offered == 0)
+            || self
+                .peers
+                .report(node)
+                .is_some_and(|report| report.offered == 0)
     }
 
     /// Returns whether the node has had no room for one of these volumes for at least `delay`.
@@ -78,7 +81,9 @@ impl<'a> World<'a> {
 
     /// Returns the bytes in the newest backups of these volumes, without the holes of sparse files.
     pub fn size(&self, group: &[&Assignment]) -> u64 {
-        let newest = group.iter().filter_map(|it| self.peers.newest(it.id()));
+        let newest = group
+            .iter()
+            .filter_map(|assignment| self.peers.newest(assignment.id()));
         newest.fold(0, |sum, snapshot| sum.saturating_add(snapshot.data_bytes()))
     }
 

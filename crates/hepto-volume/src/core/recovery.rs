@@ -134,7 +134,7 @@ fn shortage(plan: &[Item]) -> Option<(String, Diagnostic)> {
 fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Option<Recovery> {
     let view = world.view;
     let record = world.view.records.get(application)?;
-    let mut problems = Vec::from_iter(split(world, application, pods));
+    let mut problems: Vec<_> = split(world, application, pods).into_iter().collect();
     problems.extend(objects::problems(world, application));
     problems.extend(images::problems(world, application));
     let parts = parts(world, application);
@@ -171,8 +171,8 @@ fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Opt
             volumes: &volumes,
         };
         let node = group.primary();
-        let names = Vec::from_iter(volumes.iter().map(|it| it.volume.name()));
-        let is_local = volumes.iter().any(|it| it.has_only_local_backups());
+        let names: Vec<_> = volumes.iter().map(|volume| volume.volume.name()).collect();
+        let is_local = volumes.iter().any(|volume| volume.has_only_local_backups());
         let item = items
             .iter()
             .find(|item| item.primary == node && item.volumes == names)?;
@@ -285,11 +285,17 @@ pub fn split(world: World, application: &str, pods: &Pods) -> Option<Diagnostic>
     let parts = parts(world, application);
     let has = |group: &Group, affinity| group.has_volume(group.primary(), affinity, pods);
     let groups = parts.iter().map(|volumes| Group { world, volumes });
-    let groups = Vec::from_iter(groups.filter(|group| has(group, Affinity::Together)));
+    let groups: Vec<_> = groups
+        .filter(|group| has(group, Affinity::Together))
+        .collect();
     if groups.len() < 2 {
         return None;
     }
-    let nodes = Vec::from_iter(groups.iter().map(Group::primary)).join(", ");
+    let nodes = groups
+        .iter()
+        .map(Group::primary)
+        .collect::<Vec<_>>()
+        .join(", ");
     let options = groups.iter().filter_map(|target| {
         let to = target.primary();
         let moved = groups.iter().filter(|group| group.primary() != to);
@@ -314,7 +320,7 @@ pub fn split(world: World, application: &str, pods: &Pods) -> Option<Diagnostic>
             Reverse(world.size(target.volumes) >> 30),
             holds_quorum(*target),
         );
-        Some((rank, Vec::from_iter(commands).join(" && "), error))
+        Some((rank, commands.collect::<Vec<_>>().join(" && "), error))
     });
     Some(match options.min_by_key(|(rank, ..)| *rank) {
         Some((_, command, None)) => {

@@ -44,21 +44,27 @@ impl View {
     /// Returns the claims of one database.
     pub fn members(&self, application: &str, database: &str) -> Vec<Member<'_>> {
         let members = self.claims.keys().filter_map(|id| self.member(*id));
-        let own = members.filter(|it| it.claim.namespace == application);
-        own.filter(|it| it.instance.database == database).collect()
+        let own = members.filter(|member| member.claim.namespace == application);
+        own.filter(|member| member.instance.database == database)
+            .collect()
     }
 
     /// Returns whether another instance has the volume's data.
     pub fn is_replicated(&self, id: VolumeId) -> bool {
         let siblings = self.member(id).into_iter().flat_map(Member::siblings);
-        siblings.into_iter().any(|it| it.instance.is_initialized)
+        siblings
+            .into_iter()
+            .any(|sibling| sibling.instance.is_initialized)
     }
 
     /// Returns how many homes could run an instance now.
     pub fn usable_homes(&self) -> usize {
         let nodes = self.cluster.nodes.iter();
         let usable = nodes.filter(|(_, node)| node.is_ready && !node.is_cordoned);
-        BTreeSet::from_iter(usable.map(|(name, node)| node.zone.as_ref().unwrap_or(name))).len()
+        usable
+            .map(|(name, node)| node.zone.as_ref().unwrap_or(name))
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 }
 
@@ -165,7 +171,7 @@ impl<'a> Member<'a> {
     pub fn has_other_copy(self, world: World) -> bool {
         let exists = |node| self.view.cluster.nodes.contains_key(node);
         let mut siblings = self.siblings().into_iter();
-        siblings.any(|it| it.has_data(world) && it.node().is_none_or(exists))
+        siblings.any(|sibling| sibling.has_data(world) && sibling.node().is_none_or(exists))
     }
 
     /// Checks that a failover may start this instance from its backup.
@@ -208,7 +214,11 @@ impl<'a> Member<'a> {
 
     /// Returns whether a home without an instance could run a replacement.
     pub fn has_free_home(self, World { view, peers, .. }: World) -> bool {
-        let taken = Vec::from_iter(self.siblings().into_iter().filter_map(Member::node));
+        let taken: Vec<_> = self
+            .siblings()
+            .into_iter()
+            .filter_map(Member::node)
+            .collect();
         view.cluster.nodes.iter().any(|(name, node)| {
             node.is_ready
                 && !node.is_cordoned

@@ -90,10 +90,10 @@ impl View {
         require_uniform_failover(&mut view.found);
         // Their operator fences and promotes them, so they need no lease.
         let replicated = view.found.keys().filter(|id| view.is_replicated(**id));
-        for id in Vec::from_iter(replicated.copied()) {
+        for id in replicated.copied().collect::<Vec<_>>() {
             view.found
                 .entry(id)
-                .and_modify(|it| it.policy.failover_delay = None);
+                .and_modify(|entry| entry.policy.failover_delay = None);
         }
         for (name, node) in &cluster.nodes {
             for path in node.offer.directories.iter().take(MAX_DIRECTORIES) {
@@ -160,7 +160,7 @@ impl View {
 
     /// Returns whether there can be any backup. Until then, the controller contacts no node.
     pub fn is_in_use(&self) -> bool {
-        !self.records.is_empty() || self.cluster.nodes.values().any(|it| it.offer.space > 0)
+        !self.records.is_empty() || self.cluster.nodes.values().any(|node| node.offer.space > 0)
     }
 
     /// Returns whether the volume's claim, or its entry in `backup.include`, exists.
@@ -209,7 +209,10 @@ impl View {
 
     /// Returns whether the Node is Ready.
     pub fn is_ready(&self, node: &str) -> bool {
-        self.cluster.nodes.get(node).is_some_and(|it| it.is_ready)
+        self.cluster
+            .nodes
+            .get(node)
+            .is_some_and(|node| node.is_ready)
     }
 
     /// Returns the Node's zone.
@@ -234,10 +237,10 @@ pub fn parse_record(json: &str) -> Option<Record> {
 /// would be fenced during an outage, and never started elsewhere.
 fn require_uniform_failover(found: &mut BTreeMap<VolumeId, Found>) {
     let is_manual =
-        |it: &&Found| it.policy.interval.is_some() && it.policy.failover_delay.is_none();
+        |found: &&Found| found.policy.interval.is_some() && found.policy.failover_delay.is_none();
     let manual = found.values().filter(is_manual);
     let manual: BTreeMap<_, _> = manual
-        .map(|it| (it.volume.application(), it.volume.name()))
+        .map(|assignment| (assignment.volume.application(), assignment.volume.name()))
         .collect();
     for Found { volume, policy, .. } in found.values_mut() {
         if let Some(other) = manual.get(&volume.application())

@@ -18,7 +18,7 @@ pub fn hidden_path(directory: &Path) -> PathBuf {
 
 /// Whether `path` is a directory and not a symlink.
 pub fn is_directory(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|it| it.is_dir())
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
 /// Returns where a directory is now.

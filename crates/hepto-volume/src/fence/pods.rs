@@ -47,7 +47,7 @@ pub fn users(sandbox: &Sandbox, directories: &[PathBuf]) -> io::Result<Users> {
         sources.any(|(device, path)| mount.device == *device && mount.root.starts_with(path))
     };
     let mounted = mounts.iter().filter(|mount| is_volume(mount));
-    let uids: BTreeSet<_> = mounted.filter_map(|it| pod_uid(&it.point)).collect();
+    let uids: BTreeSet<_> = mounted.filter_map(|mount| pod_uid(&mount.point)).collect();
     let mut unrelated = BTreeSet::new();
     let mut has_mount = |pid: i32| {
         let process = PathBuf::from(format!("/proc/{pid}"));
@@ -124,7 +124,7 @@ fn cgroup_uid(cgroup: &Path) -> Option<String> {
         None => name.strip_prefix("pod")?.to_owned(),
     };
     let mut parents = cgroup.parent()?.iter();
-    let is_pod = parents.any(|it| it.as_encoded_bytes().starts_with(b"kubepods"));
+    let is_pod = parents.any(|parent| parent.as_encoded_bytes().starts_with(b"kubepods"));
     is_pod.then_some(uid)
 }
 
@@ -146,7 +146,9 @@ fn processes(cgroup: &Path) -> Vec<i32> {
 
 /// Whether a pod has a process.
 pub fn has_processes(pod: &Path) -> bool {
-    subtree(pod).iter().any(|it| !processes(it).is_empty())
+    subtree(pod)
+        .iter()
+        .any(|cgroup| !processes(cgroup).is_empty())
 }
 
 /// Names a process of a pod, if it has one. The newest is chosen, since the first is `pause`.
@@ -202,7 +204,9 @@ pub fn kill(pod: &Path) -> io::Result<()> {
     if !has_processes(pod) {
         return frozen;
     }
-    let pids = subtree(pod).into_iter().flat_map(|it| processes(&it));
+    let pids = subtree(pod)
+        .into_iter()
+        .flat_map(|cgroup| processes(&cgroup));
     for pid in pids.filter_map(Pid::from_raw) {
         // The process may have exited already.
         let _ = kill_process(pid, Signal::KILL);

@@ -58,7 +58,7 @@ fn selection(volumes: &[&str], selector: &Selector) -> Result<Selection, Diagnos
         (format!("blog/{number}"), merge(per_node(number, text), NOW))
     };
     select(
-        &Vec::from_iter(volumes.iter().enumerate().map(volume)),
+        &volumes.iter().enumerate().map(volume).collect::<Vec<_>>(),
         selector,
     )
 }
@@ -67,7 +67,7 @@ fn names<'a>(points: impl IntoIterator<Item = Option<&'a Point>>) -> String {
     let names = points
         .into_iter()
         .map(|point| point.map_or("-", |point| &point.1.id[1..]));
-    Vec::from_iter(names).join(" ")
+    names.collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]

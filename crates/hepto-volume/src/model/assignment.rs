@@ -202,7 +202,7 @@ impl Assignment {
 
     /// Returns whether `node` is one of the backup nodes.
     pub fn is_backup_node(&self, node: &str) -> bool {
-        self.backup_nodes.iter().any(|it| it == node)
+        self.backup_nodes.iter().any(|other| other == node)
     }
 
     /// Returns the backup nodes other than the primary.
@@ -230,8 +230,11 @@ impl Assignment {
     /// Returns the nodes that the assignment names. It may repeat one.
     pub fn participants(&self) -> impl Iterator<Item = &str> {
         let nodes = std::iter::once(&self.primary).chain(&self.backup_nodes);
-        let restore = self.restore.iter().flat_map(|it| [&it.node, &it.from]);
-        let branches = self.diverged.iter().map(|it| &it.node);
+        let restore = self
+            .restore
+            .iter()
+            .flat_map(|restore| [&restore.node, &restore.from]);
+        let branches = self.diverged.iter().map(|diverged| &diverged.node);
         nodes.chain(restore).chain(branches).map(String::as_str)
     }
 }

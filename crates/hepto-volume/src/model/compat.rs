@@ -22,7 +22,7 @@ impl Record {
             return 3;
         }
         let is_extended = self.operation.as_ref().is_some_and(|operation| {
-            let mut volumes = Vec::from_iter(self.assignments());
+            let mut volumes: Vec<_> = self.assignments().collect();
             volumes.retain(|volume| operation.volumes.contains(&volume.id()));
             let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
             operation.kind.needs_format_2(&volumes)

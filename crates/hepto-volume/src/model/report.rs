@@ -298,13 +298,16 @@ pub struct VolumeReport {
 impl VolumeReport {
     /// Returns the state of a task.
     pub fn task(&self, id: TaskId) -> Option<&TaskState> {
-        let task = self.tasks.iter().find(|(it, _)| *it == id);
+        let task = self.tasks.iter().find(|(other, _)| *other == id);
         task.map(|(_, state)| state)
     }
 
     /// Returns the newest regular snapshots on this node, newest first.
     pub fn newest(&self) -> &[Snapshot] {
-        self.facts.repository.as_ref().map_or(&[], |it| &it.newest)
+        self.facts
+            .repository
+            .as_ref()
+            .map_or(&[], |repository| &repository.newest)
     }
 }
 

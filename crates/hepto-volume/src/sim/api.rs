@@ -123,7 +123,7 @@ impl Api {
 
     /// Returns the machine that every PersistentVolume is pinned to.
     pub fn attached_to(&self) -> Option<usize> {
-        let nodes = CLAIMS.map(|it| self.data.cluster.volumes.get(it)?.node.as_deref());
+        let nodes = CLAIMS.map(|claim| self.data.cluster.volumes.get(claim)?.node.as_deref());
         if nodes[0] != nodes[1] {
             return None;
         }
@@ -151,7 +151,7 @@ impl Api {
                     current.is_terminating |= current.uid == pod.uid;
                     current.uid != pod.uid || !force
                 });
-                if let Some(current) = self.data.pod.as_mut().filter(|it| it.uid == pod.uid) {
+                if let Some(current) = self.data.pod.as_mut().filter(|other| other.uid == pod.uid) {
                     current.is_terminating = true;
                     if force {
                         self.data.pod = None;
@@ -232,7 +232,7 @@ impl World {
 
     fn run_stateful_set(&mut self) {
         let node = self.api.attached_to().map(|machine| NAMES[machine]);
-        let node = node.filter(|it| self.api.data.cluster.nodes[*it].is_ready);
+        let node = node.filter(|node| self.api.data.cluster.nodes[*node].is_ready);
         let uid = self.api.data.pod.as_ref().map(|pod| &pod.uid);
         let host = self
             .machines

@@ -20,7 +20,11 @@ const CHAOS_TIME: u64 = 200 * SECOND;
 impl World {
     pub fn primary(&self) -> usize {
         let mut assignments = self.api.data.record.assignments();
-        index(assignments.next().map_or("ceres", |it| &it.primary))
+        index(
+            assignments
+                .next()
+                .map_or("ceres", |assignment| &assignment.primary),
+        )
     }
 
     /// Prefers the primary, since its faults are the dangerous ones.
@@ -54,9 +58,9 @@ impl World {
         match kind {
             0..=2 => {
                 let group = [victim, if kind == 0 { other } else { victim }];
-                group.iter().for_each(|it| self.sides[*it] = 1);
+                group.iter().for_each(|machine| self.sides[*machine] = 1);
                 self.after(duration, move |world| {
-                    group.iter().for_each(|it| world.sides[*it] = 0)
+                    group.iter().for_each(|machine| world.sides[*machine] = 0)
                 });
             }
             3 if victim != other => {
@@ -78,7 +82,7 @@ impl World {
                 self.api
                     .data
                     .pod
-                    .take_if(|it| it.node.as_deref() == Some(NAMES[victim]));
+                    .take_if(|pod| pod.node.as_deref() == Some(NAMES[victim]));
             }
             _ => self.cancel(),
         }
@@ -96,8 +100,9 @@ impl World {
 
     /// The election: a master that works takes over from one that does not.
     fn elect(&mut self) {
-        let works = |it: usize| self.reaches_api(it) && self.machines[it].node.is_some();
-        let working: Vec<usize> = (0..2).filter(|it| works(*it)).collect();
+        let works =
+            |machine: usize| self.reaches_api(machine) && self.machines[machine].node.is_some();
+        let working: Vec<usize> = (0..2).filter(|index| works(*index)).collect();
         if let [only] = working[..]
             && !self.masters[only].is_leader
         {
@@ -167,7 +172,12 @@ impl World {
             if let Some(command) = self.random_command(may_force) {
                 let delay = self.random.within(0..2 * SECOND);
                 let result = self.command(master, &command, delay);
-                self.log(|| format!("{command:?}: {:?}", result.map_err(|it| it.message())));
+                self.log(|| {
+                    format!(
+                        "{command:?}: {:?}",
+                        result.map_err(|result| result.message())
+                    )
+                });
             }
         }
     }
@@ -294,12 +304,12 @@ fn run(seed: u64) -> World {
 }
 
 fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|it| !it.is_empty())
+    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Together, the default seeds must reach everything in `required`.
 fn run_seeds(run: fn(u64) -> World, default_seeds: u64, required: &[&str]) {
-    let number = |name| variable(name).map(|it| it.parse::<u64>().unwrap());
+    let number = |name| variable(name).map(|value| value.parse::<u64>().unwrap());
     let time = std::env::var("HEPTO_SIM_TIME")
         .ok()
         .map(|text| match text.as_str() {
@@ -316,7 +326,9 @@ fn run_seeds(run: fn(u64) -> World, default_seeds: u64, required: &[&str]) {
     };
     let start = Instant::now();
     let mut coverage = BTreeSet::new();
-    for seed in (first..first + count).take_while(|_| time.is_none_or(|it| start.elapsed() < it)) {
+    for seed in
+        (first..first + count).take_while(|_| time.is_none_or(|limit| start.elapsed() < limit))
+    {
         match std::panic::catch_unwind(|| run(seed).ledger.coverage) {
             Ok(reached) => coverage.extend(reached),
             Err(_) => panic!("seed {seed} fails; run it again with: make sim SEED={seed}"),

@@ -56,7 +56,9 @@ struct History {
 
 impl Ledger {
     pub fn incarnation(&self, volume: VolumeId) -> u64 {
-        self.volumes.get(&volume).map_or(0, |it| it.installed)
+        self.volumes
+            .get(&volume)
+            .map_or(0, |volume| volume.installed)
     }
 
     /// Records that data was destroyed by a fault.
@@ -154,9 +156,9 @@ impl World {
         let is_move = assignment.handover.is_some() && !is_staged_restore;
         let is_excused = self.ledger.is_excused();
         let history = self.ledger.volumes.entry(volume).or_default();
-        let disks = self.machines.iter().map(|it| &it.disks[&volume]);
+        let disks = self.machines.iter().map(|machine| &machine.disks[&volume]);
         let directories = disks.flat_map(|disk| disk.directories());
-        for old in directories.filter(|it| it.incarnation == history.installed) {
+        for old in directories.filter(|directory| directory.incarnation == history.installed) {
             assert!(
                 !is_move || is_excused || old.writes == data.writes,
                 "a move has lost data"
@@ -180,9 +182,9 @@ impl World {
         if self.is_discarded(volume, NAMES[machine], data) {
             return self.release_unless_live(volume, data);
         }
-        let disks = self.machines.iter().map(|it| &it.disks[&volume]);
+        let disks = self.machines.iter().map(|machine| &machine.disks[&volume]);
         let mut snapshots = disks.flat_map(|disk| &disk.repository);
-        let is_backed_up = snapshots.any(|(_, it)| it.writes == data.writes);
+        let is_backed_up = snapshots.any(|(_, snapshot)| snapshot.writes == data.writes);
         assert!(
             is_backed_up || data.writes.is_empty(),
             "diverged data was deleted"
@@ -192,7 +194,7 @@ impl World {
         assert!(
             data.writes
                 .iter()
-                .all(|it| history.handed_over.contains(it))
+                .all(|write| history.handed_over.contains(write))
         );
     }
 
@@ -201,14 +203,17 @@ impl World {
         let ledger = &mut self.ledger;
         let before = old.operation.as_ref();
         let after = record.operation.as_ref();
-        for error in after.and_then(|it| it.error.as_ref()).into_iter() {
+        for error in after
+            .and_then(|operation| operation.error.as_ref())
+            .into_iter()
+        {
             ledger.was_partial_restore_reported |= error.message().contains("a mix of");
         }
         if let (Some(before), None, Some(result)) = (before, after, record.finished.last()) {
             let code = result
                 .error
                 .as_ref()
-                .map_or("done", |it| it.code().as_str());
+                .map_or("done", |error| error.code().as_str());
             ledger
                 .coverage
                 .insert(format!("{} {code}", label(&before.kind)));
@@ -246,27 +251,31 @@ impl World {
                 ledger.relies_on_datastore = true;
             }
         }
-        let step = |it: &crate::model::Operation| (it.id, it.step);
-        let is_new_step =
-            after.is_some_and(|it| it.step != Step::Start) && before.map(step) != after.map(step);
+        let step = |assignment: &crate::model::Operation| (assignment.id, assignment.step);
+        let is_new_step = after.is_some_and(|operation| operation.step != Step::Start)
+            && before.map(step) != after.map(step);
         self.log(|| {
-            let describe = |it: &crate::model::Assignment| {
-                let lease = it.lease();
-                let is_confirmed = it.is_lease_confirmed;
+            let describe = |assignment: &crate::model::Assignment| {
+                let lease = assignment.lease();
+                let is_confirmed = assignment.is_lease_confirmed;
                 format!(
                     "{:?} {} {:?} {lease:?} {is_confirmed}",
-                    it.version, it.primary, it.backup_nodes
+                    assignment.version, assignment.primary, assignment.backup_nodes
                 )
             };
             let volumes: Vec<_> = record.assignments().map(describe).collect();
-            let operation = after.map(|it| (label(&it.kind), it.step, it.cancel));
+            let operation =
+                after.map(|operation| (label(&operation.kind), operation.step, operation.cancel));
             let error = after.map_or(
-                record.finished.last().and_then(|it| it.error.as_ref()),
-                |it| it.error.as_ref(),
+                record
+                    .finished
+                    .last()
+                    .and_then(|finished| finished.error.as_ref()),
+                |operation| operation.error.as_ref(),
             );
             format!(
                 "record: {operation:?} {:?} {volumes:?}",
-                error.map(|it| it.message())
+                error.map(|error| error.message())
             )
         });
         if is_new_step {
@@ -277,13 +286,16 @@ impl World {
     /// Returns whether the application runs on its primary, with all its backups.
     pub fn is_converged(&mut self) -> bool {
         let record = &self.api.data.record;
-        let primary = record.assignments().next().map(|it| index(&it.primary));
+        let primary = record
+            .assignments()
+            .next()
+            .map(|assignment| index(&assignment.primary));
         let is_running = self.time - self.ledger.last_write.0 < SECOND
             && Some(self.ledger.last_write.1) == primary;
-        let is_settled = record.assignments().all(|it| {
-            it.is_replicated
-                && it.backup_nodes.len() == 2
-                && it.is_lease_confirmed == it.lease().is_some()
+        let is_settled = record.assignments().all(|assignment| {
+            assignment.is_replicated
+                && assignment.backup_nodes.len() == 2
+                && assignment.is_lease_confirmed == assignment.lease().is_some()
         });
         if record.operation.is_some() || !is_running || !is_settled {
             return false;
@@ -291,17 +303,17 @@ impl World {
         let status = self.status();
         let mut problems = status.problems.iter();
         let mut disks = self.machines.iter().enumerate();
-        let is_tidy = disks.all(|(machine, it)| {
+        let is_tidy = disks.all(|(machine, other)| {
             let is_tidy =
                 |disk: &super::machine::Disk| disk.live.is_some() == (Some(machine) == primary);
-            it.disks.values().all(is_tidy)
+            other.disks.values().all(is_tidy)
         });
         is_tidy
             && self.are_standby_copies_current()
             && status
                 .volumes
                 .iter()
-                .all(|it| it.protection == Protection::Protected)
+                .all(|volume| volume.protection == Protection::Protected)
             && problems.all(|problem| {
                 [
                     Code::W_VOLUME_DIVERGED,
@@ -343,9 +355,12 @@ impl World {
     /// Returns whether every directory that was set aside is reported and uploaded.
     fn is_diverged_data_reported(&mut self) -> bool {
         self.status().volumes.iter().all(|volume| {
-            let disks = self.machines.iter().map(|it| &it.disks[&volume.id]);
+            let disks = self
+                .machines
+                .iter()
+                .map(|machine| &machine.disks[&volume.id]);
             let snapshots = disks.clone().flat_map(|disk| &disk.repository);
-            let uploads = snapshots.filter(|(it, _)| it.kind == SnapshotKind::Diverged);
+            let uploads = snapshots.filter(|(snapshot, _)| snapshot.kind == SnapshotKind::Diverged);
             disks.zip(NAMES).all(|(disk, name)| {
                 disk.copies.values().all(|copy| {
                     let has_only_excluded_files = copy.writes.is_empty() && !copy.files.is_empty();
@@ -368,9 +383,10 @@ impl World {
         );
         for (claim, id) in CLAIMS.into_iter().zip(volume_ids()) {
             let mut lost = self.ledger.volumes[&id].writes.clone();
-            for disk in self.machines.iter().map(|it| &it.disks[&id]) {
+            for disk in self.machines.iter().map(|machine| &machine.disks[&id]) {
                 let snapshots = disk.repository.iter();
-                let protected = snapshots.filter(|(it, _)| it.kind != SnapshotKind::Regular);
+                let protected =
+                    snapshots.filter(|(snapshot, _)| snapshot.kind != SnapshotKind::Regular);
                 for data in disk.directories().chain(protected.map(|(_, data)| data)) {
                     data.contents().for_each(|file| _ = lost.remove(&file));
                 }
@@ -380,12 +396,17 @@ impl World {
             for _ in 0..2 {
                 let volume = format!("{NAMESPACE}/{claim}");
                 if self.command(0, &Command::Discard { volume }, 0).is_ok() {
-                    self.run_until(60 * SECOND, |it| it.api.data.record.operation.is_none());
+                    self.run_until(60 * SECOND, |world| {
+                        world.api.data.record.operation.is_none()
+                    });
                 }
             }
         }
         let is_clean = |world: &mut World| {
-            let mut disks = world.machines.iter().flat_map(|it| it.disks.values());
+            let mut disks = world
+                .machines
+                .iter()
+                .flat_map(|machine| machine.disks.values());
             disks.all(|disk| disk.copies.is_empty())
                 && world
                     .status()

@@ -265,7 +265,7 @@ impl World {
             return Err("damaged pack".into());
         }
         let mut repository = self.machines[from].disk(id).repository.iter();
-        let found = repository.find(|(it, _)| it.id == task.snapshot);
+        let found = repository.find(|(snapshot, _)| snapshot.id == task.snapshot);
         let data = found.ok_or("no such snapshot")?.1.clone();
         let destination = self.destination(machine, id, task);
         let skipped = self.skipped_by_restore(machine, id, task);

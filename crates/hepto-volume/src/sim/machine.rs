@@ -152,8 +152,10 @@ impl Machine {
         node.facts.disk_failures = self.disk_failures.clone();
         for (id, disk) in &self.disks {
             let of_kind = |kind| {
-                let snapshots = disk.repository.iter().rev().map(|it| &it.0);
-                snapshots.filter(move |it| it.kind == kind).cloned()
+                let snapshots = disk.repository.iter().rev().map(|repository| &repository.0);
+                snapshots
+                    .filter(move |snapshot| snapshot.kind == kind)
+                    .cloned()
             };
             let failure = node
                 .assignment(*id)
@@ -265,17 +267,18 @@ impl World {
         let is_usable = volume_ids().iter().all(|id| machine.is_usable(*id, now));
         // A kubelet is slow, so a deleted pod may run a little longer.
         if reaches_api && self.time >= machine.kubelet_stalled_until && self.random.percent(50) {
-            let is_own = |it: &hepto_kube::storage::Pod| it.node.as_deref() == Some(NAMES[index]);
+            let is_own =
+                |node: &hepto_kube::storage::Pod| node.node.as_deref() == Some(NAMES[index]);
             self.api
                 .data
                 .pod
-                .take_if(|it| is_own(it) && it.is_terminating);
-            let own = self.api.data.pod.as_ref().filter(|it| is_own(it));
+                .take_if(|pod| is_own(pod) && pod.is_terminating);
+            let own = self.api.data.pod.as_ref().filter(|pod| is_own(pod));
             machine
                 .pod
-                .take_if(|uid| own.is_none_or(|it| it.uid != *uid));
+                .take_if(|uid| own.is_none_or(|pod| pod.uid != *uid));
             if is_usable && self.api.attached_to() == Some(index) {
-                machine.pod = own.map(|it| it.uid.clone());
+                machine.pod = own.map(|pod| pod.uid.clone());
             }
         }
         if machine.pod.is_some() && is_usable {
@@ -357,7 +360,7 @@ impl World {
         let mut captures = Vec::new();
         let has_timer = node
             .next_wakeup(now.before(SECOND))
-            .is_some_and(|it| it <= now.boot);
+            .is_some_and(|time| time <= now.boot);
         if self.time >= machine.next_backup {
             captures = node.captures();
             machine.next_backup = self.time + 15 * SECOND;
@@ -399,7 +402,7 @@ impl World {
         }
         let now = self.now(index);
         let machine = &mut self.machines[index];
-        machine.jobs.retain(|it| *it != run);
+        machine.jobs.retain(|job| *job != run);
         machine.node.as_mut().unwrap().finished(job, result, now);
         self.refresh(index);
     }

@@ -109,10 +109,13 @@ impl World {
         let core = master.core.as_mut().unwrap();
         let (polls, next) = core.polls(&view, now);
         let delay = next
-            .map(|it| it - now.boot)
+            .map(|time| time - now.boot)
             .into_iter()
             .chain(Controller::tick(&view));
-        master.wake_at = self.time + delay.min().map_or(60 * SECOND, |it| it.as_millis() as u64);
+        master.wake_at = self.time
+            + delay
+                .min()
+                .map_or(60 * SECOND, |delay| delay.as_millis() as u64);
         for application in core.applications(&view) {
             if reaches_api && !self.masters[index].applying.contains(&application) {
                 self.reconcile(index, &view, &application);

@@ -75,9 +75,11 @@ fn restore(world: &mut World, into: Option<&str>) -> Command {
 
 /// Waits for the operation in progress, and returns its error.
 fn result(world: &mut World) -> Option<Code> {
-    assert!(world.run_until(15 * MINUTE, |it| it.api.data.record.operation.is_none()));
+    assert!(world.run_until(15 * MINUTE, |world| {
+        world.api.data.record.operation.is_none()
+    }));
     let finished = world.api.data.record.finished.last().unwrap();
-    finished.error.as_ref().map(|it| it.code())
+    finished.error.as_ref().map(|error| error.code())
 }
 
 fn execute(world: &mut World, command: &Command) -> Option<Code> {
@@ -90,7 +92,15 @@ fn refusal(world: &mut World, command: &Command) -> String {
 }
 
 fn run_to(world: &mut World, step: Step) {
-    let current = |world: &World| world.api.data.record.operation.as_ref().map(|it| it.step);
+    let current = |world: &World| {
+        world
+            .api
+            .data
+            .record
+            .operation
+            .as_ref()
+            .map(|operation| operation.step)
+    };
     let is_reached = (0..3000).any(|_| {
         world.run(100);
         current(world) == Some(step)
@@ -99,7 +109,12 @@ fn run_to(world: &mut World, step: Step) {
 }
 
 fn problems(world: &mut World) -> Vec<Code> {
-    world.status().problems.iter().map(|it| it.code()).collect()
+    world
+        .status()
+        .problems
+        .iter()
+        .map(|problem| problem.code())
+        .collect()
 }
 
 /// Returns the message of the last operation's error.
@@ -326,7 +341,7 @@ fn application_stays_stopped_until_an_interrupted_restore_is_rolled_back() {
                 world.cancel();
                 world.run(5 * SECOND);
             }
-            assert!(world.run_until(MINUTE, |it| it.ledger.last_write != last_write));
+            assert!(world.run_until(MINUTE, |world| world.ledger.last_write != last_write));
         } else {
             world.boot(PLUTO);
             assert_eq!(result(&mut world), Some(Code::E_VOLUME_FAILED));
@@ -394,8 +409,8 @@ fn history_of_a_deleted_claim_is_restorable_until_every_clock_has_passed_30_days
     for machine in &mut world.machines[1..] {
         machine.clock_offset += 31 * DAY;
     }
-    assert!(world.run_until(10 * MINUTE, |it| {
-        !it.api.data.record.volumes.contains_key(&id)
+    assert!(world.run_until(10 * MINUTE, |world| {
+        !world.api.data.record.volumes.contains_key(&id)
     }));
     assert!(world.machines[PLUTO].disks[&id].repository.is_empty());
 }

@@ -24,7 +24,9 @@ const FAILOVER_REPORT_PERIOD: Duration = Duration::from_hours(24);
 /// Returns the status of the whole cluster.
 pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     let mut summary = Summary::new(peers, now.wall);
-    let assignments = view.assignments().map(|it| (it.id(), it));
+    let assignments = view
+        .assignments()
+        .map(|assignment| (assignment.id(), assignment));
     let assignments: BTreeMap<_, _> = assignments.collect();
     for assignment in assignments.values() {
         summary.add(assignment, is_repointed(view, assignment), true);
@@ -129,7 +131,12 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
         };
         let operation = current.kind.name();
         if !current.waiting_for.is_empty() {
-            let nodes = Vec::from_iter(current.waiting_for.iter().cloned()).join(", ");
+            let nodes = current
+                .waiting_for
+                .iter()
+                .cloned()
+                .collect::<Vec<_>>()
+                .join(", ");
             problems.push(diagnostic!(W_VOLUME_STUCK, operation, application, nodes));
         }
         status.operations.push(OperationStatus {
@@ -190,7 +197,7 @@ fn uncovered_claims(view: &View) -> Vec<String> {
             && !has_operation(view, &claim.namespace)
     });
     let names = uncovered.map(|(_, claim)| format!("{}/{}", claim.namespace, claim.name));
-    Vec::from_iter(names.collect::<BTreeSet<_>>())
+    names.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn abbreviate(mut names: Vec<String>) -> String {
@@ -215,7 +222,7 @@ pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
         let mut assignment = volume.assignment.clone();
         let is_primary = assignment.primary == node;
         if !is_primary {
-            assignment.backup_nodes.retain(|it| it == node);
+            assignment.backup_nodes.retain(|other| other == node);
         }
         let unplaced = summary.unplaced.len();
         if is_primary || volume.holds_data || !assignment.backup_nodes.is_empty() {
@@ -282,10 +289,10 @@ impl<'a> Summary<'a> {
         // A former backup node counts too.
         let has_remote_copy = backups
             .iter()
-            .any(|it| is_remote(&it.node) && it.newest.is_some())
+            .any(|backup| is_remote(&backup.node) && backup.newest.is_some())
             || peers
                 .holders(id)
-                .any(|(node, it)| is_remote(node) && !it.newest().is_empty());
+                .any(|(node, report)| is_remote(node) && !report.newest().is_empty());
         let is_complete = !backups.is_empty()
             && !assignment.has_only_local_backups()
             && !peers.is_missing(assignment)
@@ -314,7 +321,7 @@ impl<'a> Summary<'a> {
             id: assignment.id(),
             primary: assignment.primary.clone(),
             epoch: assignment.version.epoch,
-            size: newest.as_ref().map(|it| it.size),
+            size: newest.as_ref().map(|snapshot| snapshot.size),
             protection,
             interval: assignment.interval,
             failover_delay: assignment.failover_delay,
@@ -326,7 +333,7 @@ impl<'a> Summary<'a> {
             diverged: assignment
                 .diverged
                 .iter()
-                .map(|it| it.node.clone())
+                .map(|diverged| diverged.node.clone())
                 .collect(),
             expires: retention::reported_expiry(peers, assignment, None),
         };
@@ -388,7 +395,8 @@ impl<'a> Summary<'a> {
             .iter()
             .filter(|backup| peers.unstored(backup.node).is_none());
         let report = self.peers.volume(primary, id);
-        let report = report.filter(|it| it.assignment.version.is_same_phase(assignment.version));
+        let report =
+            report.filter(|report| report.assignment.version.is_same_phase(assignment.version));
         let is_running =
             assignment.lifecycle == Lifecycle::Bound && assignment.version.phase == Phase::Active;
         if is_running && let Some(report) = report {
@@ -438,7 +446,12 @@ impl<'a> Summary<'a> {
     }
 
     fn finish(mut self) -> Status {
-        let order = |it: &VolumeStatus| (it.name.clone(), it.protection == Protection::Deleted);
+        let order = |status: &VolumeStatus| {
+            (
+                status.name.clone(),
+                status.protection == Protection::Deleted,
+            )
+        };
         self.status.volumes.sort_by_key(order);
         for node in self.peers.0.keys() {
             if let Some(report) = self.peers.current_report(node) {

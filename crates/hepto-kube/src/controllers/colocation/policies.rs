@@ -135,8 +135,8 @@ fn spec(conditions: &[(&str, &str)], variables: &[(&str, &str)], patch: &str) ->
                 { "key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": SYSTEM_NAMESPACES },
             ] },
         },
-        "matchConditions": Value::from_iter(conditions.iter().map(named)),
-        "variables": Value::from_iter(variables.iter().map(named)),
+        "matchConditions": conditions.iter().map(named).collect::<Value>(),
+        "variables": variables.iter().map(named).collect::<Value>(),
         "mutations": [{ "patchType": "JSONPatch", "jsonPatch": { "expression": patch } }],
     })
 }

@@ -47,7 +47,9 @@ impl Placement {
             let node = pod.spec.as_ref()?.node_name.as_deref()?;
             by_node.entry(node).or_default().push(pod);
         }
-        let uncovered = nodes.iter().filter(|it| !by_node.contains_key(it.as_str()));
+        let uncovered = nodes
+            .iter()
+            .filter(|node| !by_node.contains_key(node.as_str()));
         let uncovered: BTreeSet<String> = uncovered.cloned().collect();
         if uncovered.is_empty() {
             self.last = None;
@@ -66,7 +68,10 @@ impl Placement {
         let selected = surplus.iter().min_by_key(key)?;
         let pod = selected.name_any();
         let uid = selected.uid();
-        let mut others = by_node.values().flatten().filter(|it| it.name_any() != pod);
+        let mut others = by_node
+            .values()
+            .flatten()
+            .filter(|node| node.name_any() != pod);
         let keeps_dns = others.any(|other| other.is_ready());
         keeps_dns.then_some(Eviction {
             pod,
@@ -124,7 +129,7 @@ mod tests {
     }
 
     fn evicted(pods: &str, nodes: &str) -> Option<String> {
-        plan(&mut Placement::default(), pods, nodes, Instant::now()).map(|it| it.pod)
+        plan(&mut Placement::default(), pods, nodes, Instant::now()).map(|plan| plan.pod)
     }
 
     #[test]
@@ -149,7 +154,9 @@ mod tests {
         let now = Instant::now();
         let mut evicts = |pods, now| {
             let eviction = plan(&mut placement, pods, "a b", now);
-            eviction.map(|it| placement.record(it, now)).is_some()
+            eviction
+                .map(|eviction| placement.record(eviction, now))
+                .is_some()
         };
         assert!(evicts("a a", now));
         assert!(!evicts("a a", now + RETRY_DELAY / 2));

@@ -32,7 +32,8 @@ impl Scaler {
 /// Returns whether CoreDNS can be scheduled here. Offline and cordoned nodes have taints too.
 pub fn can_run_dns(node: &Node) -> bool {
     let mut taints = node.taints().iter();
-    taints.all(|it| it.effect == "PreferNoSchedule" || TOLERATED.contains(&it.key.as_str()))
+    taints
+        .all(|taint| taint.effect == "PreferNoSchedule" || TOLERATED.contains(&taint.key.as_str()))
 }
 
 #[cfg(test)]

@@ -94,7 +94,9 @@ pub(super) fn patch(zone: &str) -> Value {
 }
 
 fn is_uninitialized(node: &Node) -> bool {
-    node.taints().iter().any(|it| it.key == UNINITIALIZED_TAINT)
+    node.taints()
+        .iter()
+        .any(|taint| taint.key == UNINITIALIZED_TAINT)
 }
 
 /// A node's current zone, by origin.

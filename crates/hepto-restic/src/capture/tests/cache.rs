@@ -17,8 +17,10 @@ fn listings(fixture: &Fixture) -> (PathBuf, u64) {
 
 #[test]
 fn small_change_appends_little_and_garbage_is_compacted() {
-    let names = Vec::from_iter((0..400).map(|number| format!("{}/{number}", number % 20)));
-    let watched = Watched::new(&Vec::from_iter(names.iter().map(String::as_str)));
+    let names: Vec<_> = (0..400)
+        .map(|number| format!("{}/{number}", number % 20))
+        .collect();
+    let watched = Watched::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
     let (path, first) = listings(&watched.fixture);
     watched.capture();
     assert_eq!(listings(&watched.fixture).1, first);

@@ -10,7 +10,7 @@ const TAG: &str = "Signature: 8a477f597d28d172789f06886806bc55\n# A cache.\n";
 fn capture_paths(watched: &Watched) -> (String, Vec<String>) {
     let snapshot = watched.capture();
     let entries = watched.fixture.entries(&snapshot.id).into_keys();
-    let paths = Vec::from_iter(entries.map(|path| path.display().to_string()));
+    let paths: Vec<_> = entries.map(|path| path.display().to_string()).collect();
     (paths.join(" ").trim().into(), snapshot.excluded)
 }
 

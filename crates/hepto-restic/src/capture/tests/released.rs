@@ -48,7 +48,7 @@ fn file_cache_has_every_entry() {
             format!("{path} {:o} {}:{}", stat.mode, stat.uid, stat.gid)
         };
         assert_eq!(
-            Vec::from_iter(entries.iter().map(describe)),
+            entries.iter().map(describe).collect::<Vec<_>>(),
             [
                 "files 40755 0:0",
                 "files/absolute 120777 42:0",

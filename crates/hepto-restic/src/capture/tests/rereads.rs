@@ -37,8 +37,9 @@ fn capture_watched(fixture: &Fixture, request: &CaptureRequest, is_written: Opti
     let mut hooks = Hooks {
         on_changes: Box::new(|_| Changes {
             cursor: Some(Cursor([1; 4])),
-            inodes: is_written.map(|_| Inodes::from_iter([inode])),
-            written: is_written.map(|is_written| Inodes::from_iter(is_written.then_some(inode))),
+            inodes: is_written.map(|_| [inode].into_iter().collect::<Inodes>()),
+            written: is_written
+                .map(|is_written| is_written.then_some(inode).into_iter().collect::<Inodes>()),
         }),
         ..Hooks::default()
     };

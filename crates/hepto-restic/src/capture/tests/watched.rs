@@ -191,8 +191,10 @@ fn file_is_followed_into_a_directory_that_replaced_its_parent() {
 
 #[test]
 fn failed_captures_forget_no_change() {
-    let names = Vec::from_iter((0..24).map(|number| format!("{}/{number}", number % 6)));
-    let watched = Watched::new(&Vec::from_iter(names.iter().map(String::as_str)));
+    let names: Vec<_> = (0..24)
+        .map(|number| format!("{}/{number}", number % 6))
+        .collect();
+    let watched = Watched::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
     let fixture = &watched.fixture;
     // The upload fails after a freeze that succeeded, and after freezes whose walks ended early.
     for timeout in [300, 0] {

@@ -114,7 +114,7 @@ fn sockets_and_devices_are_left_out() {
     let snapshot = Forger::new(&fixture).snapshot(nodes);
     let snapshot = fixture.commit(snapshot, START).unwrap().snapshot;
     let names = below_root(round_trip(&fixture, snapshot, "").path()).into_keys();
-    assert_eq!(Vec::from_iter(names), [Path::new("file")]);
+    assert_eq!(names.collect::<Vec<_>>(), [Path::new("file")]);
 }
 
 /// Corrupts every range after this many.
@@ -166,7 +166,7 @@ fn tar_rejects_the_output_of_every_failed_export() {
         )
     });
     let failed = attempts.take_while(|(_, is_complete)| !is_complete);
-    let partial = Vec::from_iter(failed.filter(|(archive, _)| !archive.is_empty()));
+    let partial: Vec<_> = failed.filter(|(archive, _)| !archive.is_empty()).collect();
     assert!(partial.len() > 5);
     for (archive, _) in partial {
         assert!(

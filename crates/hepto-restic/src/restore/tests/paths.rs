@@ -27,7 +27,10 @@ fn unknown_path_gets_suggestions() {
         else {
             panic!("{path}")
         };
-        assert_eq!(suggestions, Vec::from_iter(expected.iter().map(Path::new)));
+        assert_eq!(
+            suggestions,
+            expected.iter().map(Path::new).collect::<Vec<_>>()
+        );
     }
 }
 

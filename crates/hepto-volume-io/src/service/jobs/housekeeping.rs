@@ -26,7 +26,7 @@ impl Context<'_> {
         let settings = &self.0.shared.settings;
         if names(&settings.store.directory)
             .iter()
-            .any(|it| it.starts_with(".removing-"))
+            .any(|name| name.starts_with(".removing-"))
         {
             self.0.store::<()>(Operation::FinishRemovals, &mut || ())?;
         }
@@ -101,6 +101,6 @@ fn is_older(path: &Path, limit: Duration) -> bool {
 fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
-        .filter_map(|it| it.file_name().into_string().ok())
+        .filter_map(|entry| entry.file_name().into_string().ok())
         .collect()
 }

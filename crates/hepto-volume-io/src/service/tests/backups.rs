@@ -93,7 +93,7 @@ fn backup_waits_for_its_node_and_the_schedule_survives_a_restart() {
     let codes: Vec<_> = happy
         .own_problems()
         .iter()
-        .map(|it| it.code().as_str())
+        .map(|problem| problem.code().as_str())
         .collect();
     assert_eq!(codes, ["E-BACKUP-STATE"]);
     [sleepy, happy].into_iter().for_each(stop);
@@ -193,7 +193,7 @@ fn move_carries_the_last_write_and_deletes_the_old_copy() {
     cluster.assign(&ALL, |new| new.has_backup = true);
     cluster.wait_for_report("sleepy", |report| !report.holds_data);
     let volumes = fs::read_dir(cluster.data("sleepy").parent().unwrap()).unwrap();
-    let names: Vec<_> = volumes.map(|it| it.unwrap().file_name()).collect();
+    let names: Vec<_> = volumes.map(|volume| volume.unwrap().file_name()).collect();
     assert_eq!(names, [".hepto"]);
     nodes.into_iter().for_each(stop);
 }
@@ -292,7 +292,7 @@ fn full_store_is_reported_on_both_nodes_and_keeps_its_history() {
             .any(|error| error.contains("space"))
     });
     let mut problems = nodes[0].own_problems().into_iter();
-    assert!(problems.any(|it| it.code().as_str() == "W-BACKUP-FULL"));
+    assert!(problems.any(|problem| problem.code().as_str() == "W-BACKUP-FULL"));
     cluster.wait_for_report("happy", |report| report.facts.is_full);
     assert_eq!(cluster.history("happy"), [first]);
     nodes.into_iter().for_each(stop);
@@ -342,7 +342,7 @@ pub fn largest_pack(cluster: &Cluster, node: &str) -> PathBuf {
         .join(cluster.assignment.id().to_string());
     let files = hepto_restic::Directory::new(repository);
     let packs = files.list(FileType::Pack).unwrap().into_iter();
-    files.path(FileType::Pack, &packs.max_by_key(|it| it.1).unwrap().0)
+    files.path(FileType::Pack, &packs.max_by_key(|pack| pack.1).unwrap().0)
 }
 
 /// Writes a file that does not compress, and returns its contents.
@@ -411,7 +411,11 @@ fn damage_is_reported_while_the_primary_is_offline() {
         round: None,
     };
     assert!(jobs::run(&happy.shared, &job).is_ok());
-    let codes: Vec<_> = happy.own_problems().iter().map(|it| it.code()).collect();
+    let codes: Vec<_> = happy
+        .own_problems()
+        .iter()
+        .map(|problem| problem.code())
+        .collect();
     assert_eq!(codes, [hepto_diagnostic::Code::W_BACKUP_DAMAGED]);
     assert_eq!(cluster.history("happy"), [first]);
     stop(happy);
@@ -435,12 +439,11 @@ fn backups_of_an_abandoned_lineage_leave_the_regular_history() {
     });
     cluster.back_up(&BOTH, "happy", Regular);
     cluster.assign(&BOTH, |new| new.backup = None);
-    let kinds = Vec::from_iter(
-        cluster
-            .history("happy")
-            .iter()
-            .map(|snapshot| snapshot.kind),
-    );
+    let kinds: Vec<_> = cluster
+        .history("happy")
+        .iter()
+        .map(|snapshot| snapshot.kind)
+        .collect();
     assert_eq!(kinds, [Regular, Safety, Diverged, Regular]);
     nodes.into_iter().for_each(stop);
 }

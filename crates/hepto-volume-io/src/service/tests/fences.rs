@@ -63,7 +63,7 @@ impl Pod {
         ];
         let roots = roots.map(Path::new).into_iter();
         let roots: Vec<_> = roots
-            .filter(|it| it.join("cgroup.procs").exists())
+            .filter(|root| root.join("cgroup.procs").exists())
             .collect();
         assert!(!roots.is_empty(), "no cgroup hierarchy is mounted");
         roots

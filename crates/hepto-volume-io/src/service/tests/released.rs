@@ -65,15 +65,15 @@ fn record_3_has_the_restore_of_claims_and_objects() {
         let operation = record.operation.as_ref().unwrap();
         assert_eq!(operation.step, Step::Restore);
         let saved = operation.safety_points.keys().map(name);
-        assert_eq!(Vec::from_iter(saved), ["blog/db"]);
+        assert_eq!(saved.collect::<Vec<_>>(), ["blog/db"]);
 
         let parent = operation.parent.as_ref().unwrap();
         assert_eq!(parent.step, Step::CreateClaim);
         let OperationKind::RestoreClaims { points, nodes, .. } = &parent.kind else {
             panic!("{parent:?} restores no claims");
         };
-        assert_eq!(Vec::from_iter(points.keys().map(name)), ["blog/data"]);
-        assert_eq!(Vec::from_iter(nodes.values()), ["venus"]);
+        assert_eq!(points.keys().map(name).collect::<Vec<_>>(), ["blog/data"]);
+        assert_eq!(nodes.values().collect::<Vec<_>>(), ["venus"]);
 
         let objects = parent.objects.as_ref().unwrap();
         assert!(objects.reverts);
@@ -97,12 +97,12 @@ fn object_exports_are_decrypted_and_complete() {
             let annotations = &export.namespace["metadata"]["annotations"];
             assert_eq!(annotations["hepto-node/backup-interval"], "7d");
             let objects = export.objects.iter().map(|object| (object.name(), object));
-            let objects = BTreeMap::from_iter(objects);
+            let objects: BTreeMap<_, _> = objects.collect();
             assert_eq!(objects.len(), 3);
             assert_eq!(objects["settings"]["data"], json!({ "title": "kept" }));
             assert_eq!(objects["login"]["data"], json!({ "password": "a2VwdA==" }));
             assert_eq!(objects["data"]["kind"], "PersistentVolumeClaim");
-            assert_eq!(Vec::from_iter(export.claims.keys()), ["data"]);
+            assert_eq!(export.claims.keys().collect::<Vec<_>>(), ["data"]);
         }
     }
 }

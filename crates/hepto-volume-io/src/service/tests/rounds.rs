@@ -53,7 +53,7 @@ fn scheduled_and_requested_backups_are_each_one_capture_and_leave_no_spool() {
     });
     assert_eq!(captures(&cluster, "happy"), captures(&cluster, "grumpy"));
     let sizes = (cluster.history("grumpy").into_iter()).map(|snapshot| snapshot.size);
-    assert_eq!(Vec::from_iter(sizes), [5, 6]);
+    assert_eq!(sizes.collect::<Vec<_>>(), [5, 6]);
     let caches = cluster.path("sleepy", "init/root/volumes/.hepto/cache");
     wait_until("only the caches remain", || {
         fs::read_dir(&caches).unwrap().count() == 2
@@ -135,7 +135,9 @@ fn large_import_does_not_delay_the_other_volume_and_ends_in_a_common_capture() {
     assert_eq!(sent().unwrap().size, 0);
 
     (sleepy.shared).update(|state| state.running.retain(|job| job.work != other));
-    let after = wait_for("the import", || sent().filter(|it| it.size == 2000));
+    let after = wait_for("the import", || {
+        sent().filter(|snapshot| snapshot.size == 2000)
+    });
     assert!(captures(&cluster, "happy").contains(&after.capture));
     wait_until("it is protected", || {
         facts().first_backups.is_empty() && !facts().has_unsaved_data

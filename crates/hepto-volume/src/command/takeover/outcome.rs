@@ -67,7 +67,7 @@ pub fn lost_claims(
 ) -> Vec<LostClaim> {
     let nodes = &world.view.cluster.nodes;
     let names = nodes.keys().map(String::as_str);
-    let unreachable = Vec::from_iter(names.filter(|name| world.peers.is_failing(name)));
+    let unreachable: Vec<_> = names.filter(|name| world.peers.is_failing(name)).collect();
     let mut claims = Vec::new();
     for (id, found) in &world.view.found {
         let needs_backup = found.policy.interval.is_some() && may_fail_over(world, *id);

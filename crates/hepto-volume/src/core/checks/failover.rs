@@ -113,12 +113,13 @@ impl<'a> Group<'a> {
         // password. Former backup nodes matter only until the current ones have a backup.
         let is_source = |node: &str| {
             let mut volumes = self.volumes.iter();
-            let is_needed = force || volumes.any(|it| it.is_backup_node(node) || !it.is_replicated);
+            let is_needed =
+                force || volumes.any(|volume| volume.is_backup_node(node) || !volume.is_replicated);
             let is_lost =
                 to == Candidates::OtherHomes && self.world.view.is_same_home(node, self.primary());
             is_needed && !is_lost && peers.is_reachable(node)
         };
-        let holders = peers.holders(volume).filter(|it| is_source(it.0));
+        let holders = peers.holders(volume).filter(|holder| is_source(holder.0));
         // A slow node may commit a capture after the other node has committed the next one.
         let first_arrival = |snapshot: &Snapshot| {
             let copies = holders.clone().flat_map(|(_, report)| report.newest());
@@ -129,7 +130,7 @@ impl<'a> Group<'a> {
         };
         let mut all = Vec::new();
         for (node, report) in holders.clone() {
-            let arrivals = Vec::from_iter(report.newest().iter().map(first_arrival));
+            let arrivals: Vec<_> = report.newest().iter().map(first_arrival).collect();
             for (index, snapshot) in report.newest().iter().enumerate() {
                 // Whatever the other node's clock says, a node's own order holds.
                 let age = arrivals[index..].iter().copied().max();
@@ -144,13 +145,14 @@ impl<'a> Group<'a> {
     /// Returns the recent captures that one node has for all the volumes: the consistent ones
     /// first, and otherwise the newest first.
     fn captures(&self, to: Candidates, force: bool) -> Vec<Points<'a>> {
-        let ids = self.volumes.iter().map(|it| it.id());
+        let ids = self.volumes.iter().map(|volume| volume.id());
         let all: Vec<_> = ids.map(|id| (id, self.snapshots(id, to, force))).collect();
         let complete = all[0].1.iter().filter_map(|(node, first)| {
-            let is_part = |it: &(&str, &Snapshot)| it.0 == *node && it.1.capture == first.capture;
+            let is_part =
+                |pair: &(&str, &Snapshot)| pair.0 == *node && pair.1.capture == first.capture;
             let parts = all
                 .iter()
-                .map(|(id, it)| Some((*id, it.iter().copied().find(is_part)?)));
+                .map(|(id, all)| Some((*id, all.iter().copied().find(is_part)?)));
             Some((first.age_key(), parts.collect::<Option<Points>>()?))
         });
         let mut captures: Vec<_> = complete.collect();
@@ -159,7 +161,9 @@ impl<'a> Group<'a> {
             captures
                 .retain(|(key, _)| key.0 == epoch && newest.duration_since(key.1) <= MAX_EXTRA_AGE);
         }
-        captures.sort_by_key(|(_, points)| points.values().any(|(_, it)| !it.is_consistent));
+        captures.sort_by_key(|(_, points)| {
+            points.values().any(|(_, snapshot)| !snapshot.is_consistent)
+        });
         // One capture arrives on its nodes at different times. The target reads its own repository.
         let part = |points: &Points<'a>| points[&all[0].0];
         let local = captures.iter().position(|(_, points)| {
@@ -182,7 +186,7 @@ impl<'a> Group<'a> {
         let source = |points: &Points<'a>| points.values().next().map(|(node, _)| *node);
         let mut captures = self.captures(Candidates::new(to), force).into_iter();
         let best = source(&captures.next()?);
-        captures.min_by_key(|it| source(it) == best)
+        captures.min_by_key(|capture| source(capture) == best)
     }
 
     /// Returns the best capture. With `force`, falls back to the newest snapshot of each volume
@@ -193,14 +197,18 @@ impl<'a> Group<'a> {
 
     fn best_capture_for(&self, to: Candidates, force: bool) -> Result<Points<'a>, Diagnostic> {
         let complete = self.captures(to, force).into_iter().next();
-        let ids = self.volumes.iter().map(|it| it.id());
+        let ids = self.volumes.iter().map(|volume| volume.id());
         let each = ids.filter_map(|id| Some((id, *self.snapshots(id, to, force).first()?)));
         let points = match complete {
             Some(points) => points,
             None if force => each.collect(),
             None => Default::default(),
         };
-        let names: Vec<_> = self.volumes.iter().map(|it| it.volume.name()).collect();
+        let names: Vec<_> = self
+            .volumes
+            .iter()
+            .map(|volume| volume.volume.name())
+            .collect();
         let volumes = names.join(", ");
         require(!points.is_empty(), || {
             if self.captures(Candidates::Allowed, force).is_empty() {
@@ -214,12 +222,12 @@ impl<'a> Group<'a> {
             }
         })?;
         let is_empty = points.values().all(|(_, snapshot)| snapshot.size == 0);
-        let has_data = |it: &Assignment| {
-            let point = points.get(&it.id());
-            point.is_none_or(|(_, snapshot)| !self.precedes_data(it, snapshot, is_empty))
+        let has_data = |assignment: &Assignment| {
+            let point = points.get(&assignment.id());
+            point.is_none_or(|(_, snapshot)| !self.precedes_data(assignment, snapshot, is_empty))
         };
         self.check_each(
-            |it| force || has_data(it),
+            |point| force || has_data(point),
             |volume| diagnostic!(E_VOLUME_REFUSED::empty_backup, volume),
         )?;
         Ok(points)

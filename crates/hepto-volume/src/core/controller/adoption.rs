@@ -62,7 +62,12 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
             }
             continue;
         }
-        let is_news = match context.record.volumes.get(&id).map(|it| &it.assignment) {
+        let is_news = match context
+            .record
+            .volumes
+            .get(&id)
+            .map(|volume| &volume.assignment)
+        {
             Some(own) => reported.version >= own.version && reported.signature != own.signature,
             None => !reported.is_purged() && (report.holds_data || view.exists(id)),
         };
@@ -94,7 +99,7 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
         let note = format!("adopted epoch {} on {}", own.version.epoch, own.primary);
         context.publish(id, false, "VolumeAdopted", &note);
         let operation = context.record.operation.as_ref();
-        if operation.is_some_and(|it| it.volumes.contains(&id)) {
+        if operation.is_some_and(|operation| operation.volumes.contains(&id)) {
             context.finish(Some(diagnostic!(E_VOLUME_FAILED::outdated)));
         }
     }

@@ -178,7 +178,11 @@ impl<'a> Context<'a> {
     /// Returns the pods, or requests them.
     pub fn pods(&mut self) -> Option<&'a Pods> {
         static NONE: LazyLock<Pods> = LazyLock::new(Pods::default);
-        if !self.old.assignments().any(|it| it.volume.claim().is_some()) {
+        if !self
+            .old
+            .assignments()
+            .any(|assignment| assignment.volume.claim().is_some())
+        {
             return Some(&NONE);
         }
         self.plan.needs_pods = self.pods.is_none();

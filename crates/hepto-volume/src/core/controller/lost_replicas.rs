@@ -8,7 +8,10 @@ use crate::model::{Assignment, OperationKind, Step};
 /// Starts a replacement if one is due. Returns whether the reconciliation ends.
 pub fn run(context: &mut Context) -> bool {
     let world = context.world;
-    let due = context.old.assignments().filter(|it| is_due(world, it));
+    let due = context
+        .old
+        .assignments()
+        .filter(|assignment| is_due(world, assignment));
     for volumes in by_primary(due).values() {
         let group = Group { world, volumes };
         if group.is_primary_healthy() {
@@ -17,7 +20,9 @@ pub fn run(context: &mut Context) -> bool {
         let Some(pods) = context.pods() else {
             return true;
         };
-        let members = volumes.iter().filter_map(|it| world.view.member(it.id()));
+        let members = volumes
+            .iter()
+            .filter_map(|volume| world.view.member(volume.id()));
         let mut sources = members.filter_map(|member| member.upstream());
         if sources.all(|source| source.has_ready_pod(&pods.workloads)) {
             let note = format!("{} is unreachable", group.primary());

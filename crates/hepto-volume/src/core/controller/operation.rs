@@ -14,7 +14,7 @@ const MAX_FINISHED: usize = 8;
 impl Context<'_> {
     /// Starts an operation of the controller's own.
     pub fn start(&mut self, kind: OperationKind, step: Step, volumes: &[&Assignment]) {
-        let volumes = volumes.iter().map(|it| it.id()).collect();
+        let volumes = volumes.iter().map(|volume| volume.id()).collect();
         let operation = Operation::new(self.ids.next(), kind, volumes);
         self.record.operation = Some(Operation { step, ..operation });
     }
@@ -48,7 +48,12 @@ impl Context<'_> {
 
     /// Edits the assignment of each of the operation's volumes.
     pub fn edit_volumes(&mut self, mut edit: impl FnMut(&mut Assignment)) {
-        for id in self.record.operation.iter().flat_map(|it| &it.volumes) {
+        for id in self
+            .record
+            .operation
+            .iter()
+            .flat_map(|operation| &operation.volumes)
+        {
             if let Some(entry) = self.record.volumes.get_mut(id) {
                 edit(&mut entry.assignment);
             }
@@ -164,8 +169,8 @@ impl Context<'_> {
         let deleted = sources.filter(|id| !view.exists(*id));
         for source in deleted.filter_map(|id| Instance::of(&self.old.volumes.get(&id)?.template)) {
             for (id, entry) in &mut self.record.volumes {
-                let is_same =
-                    Instance::of(&entry.template).is_some_and(|it| it.is_same_part(source));
+                let is_same = Instance::of(&entry.template)
+                    .is_some_and(|instance| instance.is_same_part(source));
                 entry.is_superseded |= is_same && !view.exists(*id);
             }
         }

@@ -109,11 +109,12 @@ impl Controller {
     /// Returns the assignments that name the node, or of which it still has data.
     fn concerns<'a>(&self, view: &'a View, node: &str) -> Vec<&'a Assignment> {
         let report = self.peers.unstored(node).or(self.peers.report(node));
-        let is_concerned =
-            |it: &&Assignment| match report.and_then(|report| report.volumes.get(&it.id())) {
-                Some(report) if report.holds_data || it.is_purged() => true,
-                _ => !it.is_purged() && it.participants().any(|it| it == node),
-            };
+        let is_concerned = |assignment: &&Assignment| match report
+            .and_then(|report| report.volumes.get(&assignment.id()))
+        {
+            Some(report) if report.holds_data || assignment.is_purged() => true,
+            _ => !assignment.is_purged() && assignment.participants().any(|other| other == node),
+        };
         view.assignments().filter(is_concerned).collect()
     }
 
@@ -130,9 +131,14 @@ impl Controller {
             .filter(|images| !images.is_empty());
         let inputs = Inputs {
             is_ready: view.is_ready(node),
-            offer: object.map_or(0, |it| it.offer.space),
-            versions: concerns.iter().map(|it| it.version).collect(),
-            volumes: found.filter(|it| it.node.as_deref() == Some(node)).count(),
+            offer: object.map_or(0, |object| object.offer.space),
+            versions: concerns
+                .iter()
+                .map(|assignment| assignment.version)
+                .collect(),
+            volumes: found
+                .filter(|found| found.node.as_deref() == Some(node))
+                .count(),
         };
         // Placement skips a node whose last poll has failed, so a Ready one must be retried.
         let is_needed = inputs.volumes > 0 || inputs.is_ready;
@@ -168,7 +174,7 @@ impl Controller {
         };
         let intervals = concerns
             .iter()
-            .filter_map(|it| self.interval_for(view, node, it, now));
+            .filter_map(|assignment| self.interval_for(view, node, assignment, now));
         let intervals = intervals.chain(limit.map(|limit| backoff.min(limit)));
         // Placement needs the usage of every node that could become a target.
         let may_be_target = view.is_ready(node) && !view.records.is_empty();
@@ -181,9 +187,11 @@ impl Controller {
         let is_involved = view.records.values().any(|record| {
             record.operation.as_ref().is_some_and(|operation| {
                 let all = record.assignments();
-                let own = all.filter(|it| operation.volumes.contains(&it.id()));
-                let nodes = own.flat_map(|it| it.participants());
-                nodes.chain(operation.kind.nodes()).any(|it| it == node)
+                let own = all.filter(|assignment| operation.volumes.contains(&assignment.id()));
+                let nodes = own.flat_map(|assignment| assignment.participants());
+                nodes
+                    .chain(operation.kind.nodes())
+                    .any(|other| other == node)
             })
         });
         let is_urgent = view.cluster.is_leader && !self.peers.is_failing(node);
@@ -206,7 +214,9 @@ impl Controller {
             return Some(DELIVERY_INTERVAL);
         }
         // Keep the reported age of a backup well below the age at which it counts as late.
-        let regular = assignment.interval.map(|it| (it / 3).max(MIN_INTERVAL));
+        let regular = assignment
+            .interval
+            .map(|interval| (interval / 3).max(MIN_INTERVAL));
         let is_watched = assignment.primary == node || peers.is_failing(&assignment.primary);
         let lease = if view.cluster.is_leader && is_watched {
             assignment.lease()
@@ -214,7 +224,7 @@ impl Controller {
             None
         };
         let report = peers.volume(node, assignment.id());
-        let is_fenced = report.is_some_and(|it| it.state == LocalState::Fenced);
+        let is_fenced = report.is_some_and(|report| report.state == LocalState::Fenced);
         let fenced = (is_fenced && lease.is_some()).then_some(FENCED_INTERVAL);
         let is_catching_up = view.cluster.is_leader
             && assignment.primary == node
@@ -223,7 +233,7 @@ impl Controller {
                 .is_some_and(Member::is_any_catching_up);
         let catch_up = is_catching_up.then_some(CATCH_UP_INTERVAL);
         // A grant counts from the previous response, so two intervals must fit into half a lease.
-        [regular, lease.map(|it| it / 5), fenced, catch_up]
+        [regular, lease.map(|lease| lease / 5), fenced, catch_up]
             .into_iter()
             .flatten()
             .min()
@@ -276,7 +286,7 @@ impl Controller {
         if !view.cluster.is_leader {
             return poll;
         }
-        let Some(token) = peer.and_then(|it| it.token) else {
+        let Some(token) = peer.and_then(|peer| peer.token) else {
             return poll;
         };
         for record in view.records.values() {
@@ -409,11 +419,11 @@ impl Controller {
         // and every backup node has a higher version.
         let is_open = peers
             .volume(node, id)
-            .is_some_and(|it| it.state == LocalState::Open);
+            .is_some_and(|report| report.state == LocalState::Open);
         let mut backup_nodes = assignment.backup_nodes.iter();
         let is_verified = backup_nodes.any(|node| {
             let report = peers.volume(node, id);
-            report.is_some_and(|it| it.assignment.version <= version)
+            report.is_some_and(|report| report.assignment.version <= version)
         });
         is_holder && version.phase != Phase::Revoked && (is_open || is_verified)
     }

@@ -15,8 +15,8 @@ const MISPLACEMENT_DELAY: Duration = Duration::from_secs(5);
 pub fn run(context: &mut Context) -> bool {
     let World { view, now, .. } = context.world;
     let all = context.old.assignments();
-    let is_in_place = |it: &&Assignment| {
-        let task = it.restore.as_ref();
+    let is_in_place = |assignment: &&Assignment| {
+        let task = assignment.restore.as_ref();
         task.is_some_and(|task| task.destination == Destination::InPlace)
     };
     let restoring: Vec<_> = all.clone().filter(is_in_place).collect();
@@ -35,7 +35,9 @@ pub fn run(context: &mut Context) -> bool {
         context.start(kind, Step::Restore, &restoring);
         return true;
     }
-    let closed = all.clone().filter(|it| it.version.phase != Phase::Active);
+    let closed = all
+        .clone()
+        .filter(|assignment| assignment.version.phase != Phase::Active);
     if let Some((_, group)) = by_primary(closed).pop_first() {
         context.start(OperationKind::Repair, Step::Reopen, &group);
         return true;
@@ -43,12 +45,12 @@ pub fn run(context: &mut Context) -> bool {
     if follow_repointed(context) {
         return true;
     }
-    let is_misplaced = |it: &&Assignment| {
-        let has_manifest = context.old.volumes[&it.id()].manifest.is_some();
+    let is_misplaced = |assignment: &&Assignment| {
+        let has_manifest = context.old.volumes[&assignment.id()].manifest.is_some();
         // An administrator may re-point or replace the PersistentVolume of an excluded claim.
-        let is_included = it.interval.is_some() && !view.is_excluded(it.id());
-        let is_managed = has_manifest && view.exists(it.id()) && is_included;
-        is_managed && view.attached_to(it.id()) != Some(&it.primary)
+        let is_included = assignment.interval.is_some() && !view.is_excluded(assignment.id());
+        let is_managed = has_manifest && view.exists(assignment.id()) && is_included;
+        is_managed && view.attached_to(assignment.id()) != Some(&assignment.primary)
     };
     let Some((_, group)) = by_primary(all.filter(is_misplaced)).pop_first() else {
         context.timers.misplaced = None;

@@ -57,11 +57,13 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
     }
     usage::track(context);
     record_size::purge(&mut context.record, world);
-    let is_gone = |it: &Assignment| it.is_purged() && world.peers.holders(it.id()).next().is_none();
+    let is_gone = |assignment: &Assignment| {
+        assignment.is_purged() && world.peers.holders(assignment.id()).next().is_none()
+    };
     let is_known = |node: &str| world.peers.report(node).is_some() || world.is_lost(node);
     context.record.volumes.retain(|id, entry| {
-        let old = context.old.volumes.get(id).map(|it| &it.assignment);
-        !old.is_some_and(|it| is_gone(it) && entry.assignment.participants().all(is_known))
+        let old = context.old.volumes.get(id).map(|volume| &volume.assignment);
+        !old.is_some_and(|old| is_gone(old) && entry.assignment.participants().all(is_known))
     });
     publish_changes(context);
 }
@@ -176,7 +178,7 @@ fn update_policy(
     let peers = world.peers;
     if nodes == assignment.backup_nodes && delay == assignment.failover_delay {
         let report = peers.confirmed(&assignment.primary, assignment);
-        let is_enforced = report.is_some_and(|it| it.state == LocalState::Open);
+        let is_enforced = report.is_some_and(|report| report.state == LocalState::Open);
         assignment.is_lease_confirmed |= delay.is_some() && is_enforced;
         return;
     }
@@ -197,19 +199,21 @@ fn update_from_reports(assignment: &mut Assignment, world: World) {
     let World { view, peers, .. } = world;
     let id = assignment.id();
     let report = peers.confirmed(&assignment.primary, assignment);
-    if report.is_some_and(|it| matches!(it.state, LocalState::Open | LocalState::Fenced)) {
+    if report.is_some_and(|report| matches!(report.state, LocalState::Open | LocalState::Fenced)) {
         assignment.may_adopt = false;
     }
     let has_backup = |node: &String| {
-        let newest = peers.volume(node, id).and_then(|it| it.newest().first());
-        newest.is_some_and(|it| {
-            it.epoch == assignment.version.epoch && it.primary == assignment.primary
+        let newest = peers
+            .volume(node, id)
+            .and_then(|report| report.newest().first());
+        newest.is_some_and(|snapshot| {
+            snapshot.epoch == assignment.version.epoch && snapshot.primary == assignment.primary
         })
     };
     let count = assignment
         .backup_nodes
         .iter()
-        .filter(|it| has_backup(it))
+        .filter(|node| has_backup(node))
         .count();
     assignment.has_backup |= count > 0;
     // A large volume arrives days after the others. Until then, only a former backup node has a capture of all.
@@ -244,10 +248,16 @@ fn update_from_reports(assignment: &mut Assignment, world: World) {
         .is_none();
     for (node, report) in peers.holders(id) {
         let directories = report.diverged.iter().map(|epoch| (node, *epoch));
-        let snapshots = report.facts.repository.iter().flat_map(|it| &it.diverged);
-        let snapshots = snapshots.map(|it| (it.primary.as_str(), it.epoch));
+        let snapshots = report
+            .facts
+            .repository
+            .iter()
+            .flat_map(|repository| &repository.diverged);
+        let snapshots = snapshots.map(|snapshot| (snapshot.primary.as_str(), snapshot.epoch));
         // The limits keep a faulty node from inflating the record.
-        let branches = directories.chain(snapshots).filter(|it| it.0.len() < 64);
+        let branches = directories
+            .chain(snapshots)
+            .filter(|(name, _)| name.len() < 64);
         for (node, epoch) in branches.take(16) {
             let node = node.into();
             let branch = Branch { node, epoch };

@@ -78,7 +78,12 @@ pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
     // A copy may take hours. Replacing a PersistentVolume must not revert an edit made meanwhile,
     // such as a change of its reclaim policy to `Retain`.
     for (id, entry) in &mut context.record.volumes {
-        if let Some(found) = world.view.found.get(id).filter(|it| it.node.is_some()) {
+        if let Some(found) = world
+            .view
+            .found
+            .get(id)
+            .filter(|found| found.node.is_some())
+        {
             entry.manifest.clone_from(&found.manifest);
         }
     }
@@ -149,18 +154,24 @@ impl<'c> Run<'c, '_> {
         let kind = &self.operation.kind;
         let group = self.group;
         if let OperationKind::Discard { branches } = kind {
-            self.context.edit_volumes(|it| {
-                it.diverged.retain(|branch| !branches.contains(branch));
-                it.discarded.extend(branches.iter().cloned());
-                let is_unused = it.lifecycle != Lifecycle::Bound && it.diverged.is_empty();
+            self.context.edit_volumes(|assignment| {
+                assignment
+                    .diverged
+                    .retain(|branch| !branches.contains(branch));
+                assignment.discarded.extend(branches.iter().cloned());
+                let is_unused =
+                    assignment.lifecycle != Lifecycle::Bound && assignment.diverged.is_empty();
                 if branches.is_empty() && is_unused {
-                    it.lifecycle = Lifecycle::Discarded;
+                    assignment.lifecycle = Lifecycle::Discarded;
                 }
             });
             self.context.finish(None);
             return Ok(());
         }
-        let nodes = group.volumes.iter().flat_map(|it| it.participants());
+        let nodes = group
+            .volumes
+            .iter()
+            .flat_map(|volume| volume.participants());
         let mut nodes = nodes.chain(kind.nodes());
         if !nodes.all(|node| self.peers.is_polled_since(node, self.since)) {
             return Ok(());
@@ -181,13 +192,14 @@ impl<'c> Run<'c, '_> {
         self.context
             .edit_operation(|operation| operation.priority = Some(priority));
         // An adopted assignment may still have the tasks of another operation.
-        self.context.edit_volumes(|it| {
-            it.backup = None;
-            it.restore = None;
+        self.context.edit_volumes(|assignment| {
+            assignment.backup = None;
+            assignment.restore = None;
         });
         match kind {
             OperationKind::Backup { force } => {
-                self.context.edit_volumes(|it| it.may_adopt |= *force);
+                self.context
+                    .edit_volumes(|assignment| assignment.may_adopt |= *force);
                 self.request_backup(SnapshotKind::Regular, Outcome::Done, |volume| {
                     volume.backup_nodes.clone()
                 });
@@ -200,7 +212,8 @@ impl<'c> Run<'c, '_> {
                 self.request_named_restore(kind, Outcome::Done)
             }
             OperationKind::Failover { .. } => {
-                let revoke = |it: &mut Assignment| it.version.phase = Phase::Revoked;
+                let revoke =
+                    |assignment: &mut Assignment| assignment.version.phase = Phase::Revoked;
                 self.context.edit_volumes(revoke);
                 self.context.advance(Outcome::Done);
             }
@@ -232,7 +245,12 @@ impl<'c> Run<'c, '_> {
     fn primaries(&self) -> Vec<&'c str> {
         let operation: &'c Operation = self.operation;
         if let OperationKind::RestoreClaims { nodes, .. } = &operation.kind {
-            return Vec::from_iter(BTreeSet::from_iter(nodes.values().map(String::as_str)));
+            return nodes
+                .values()
+                .map(String::as_str)
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         self.group.parts().map(|part| part.primary()).collect()
     }
@@ -262,7 +280,7 @@ impl<'c> Run<'c, '_> {
                 },
                 Step::Start | Step::Fence,
             ) if *force || !group.is_primary_healthy() => {
-                (Vec::from_iter(to.as_deref()), Vec::new())
+                (to.as_deref().into_iter().collect::<Vec<_>>(), Vec::new())
             }
             _ => return false,
         };
@@ -276,7 +294,7 @@ impl<'c> Run<'c, '_> {
             return false;
         }
         self.context
-            .edit_operation(|it| it.waiting_for.extend(down));
+            .edit_operation(|operation| operation.waiting_for.extend(down));
         let now = group.world.now.boot;
         now < *self.context.timers.refused.get_or_insert(now) + UNREACHABLE_TIMEOUT
     }
@@ -311,7 +329,7 @@ impl<'c> Run<'c, '_> {
     /// Records that the step needs `node`, if that is unreachable.
     fn note_if_failing(&mut self, node: &str) {
         if self.peers.is_failing(node) {
-            let note = |it: &mut Operation| it.waiting_for.extend([node.into()]);
+            let note = |operation: &mut Operation| operation.waiting_for.extend([node.into()]);
             self.context.edit_operation(note);
         }
     }
@@ -349,7 +367,7 @@ impl<'c> Run<'c, '_> {
                 self.peers.check_disk(node, &assignment.volume)?;
             }
             let report = self.peers.confirmed(node, assignment);
-            if let Some((attempts, error)) = report.and_then(|it| it.failure.as_ref())
+            if let Some((attempts, error)) = report.and_then(|report| report.failure.as_ref())
                 && (*attempts >= max_attempts
                     || report.is_some_and(|report| report.is_failure_permanent))
             {

@@ -72,7 +72,7 @@ fn stopped_pod_that_the_kubelet_does_not_remove_is_deleted_by_force() {
         Effect::DeletePod { pod, force } => Some((pod.name, force)),
         _ => None,
     });
-    assert_eq!(Vec::from_iter(deleted), [("db-0".into(), true)]);
+    assert_eq!(deleted.collect::<Vec<_>>(), [("db-0".into(), true)]);
 }
 
 #[test]
@@ -91,7 +91,11 @@ fn cancelled_restore_does_not_roll_back_a_directory_that_is_in_use() {
         ..Operation::new(TaskId(1), kind, [volume.id].into())
     };
     let record = reconcile(Cluster::default(), volume, operation);
-    assert!(record.assignments().all(|it| it.restore.is_none()));
+    assert!(
+        record
+            .assignments()
+            .all(|assignment| assignment.restore.is_none())
+    );
     let error = record.finished[0].error.as_ref().unwrap();
     assert!(error.message().contains("a mix of old and new files"));
 }
@@ -126,16 +130,18 @@ fn claim_entry(uid: &str) -> Entry {
 /// Returns the record after two reconciliations, a minute apart. ceres has all assignments.
 fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
     let mut now = crate::system::now();
-    let volumes = entries.into_iter().map(|it| (it.assignment.id(), it));
+    let volumes = entries
+        .into_iter()
+        .map(|entry| (entry.assignment.id(), entry));
     let record = Record {
         volumes: volumes.collect(),
         ..Record::default()
     };
-    let deliveries = record.assignments().map(|it| Delivery {
+    let deliveries = record.assignments().map(|other| Delivery {
         rank: None,
         source_password: None,
         exclusions: None,
-        assignment: it.clone(),
+        assignment: other.clone(),
         password: None,
         fork: None,
         recovery_key: None,
@@ -169,8 +175,12 @@ fn deleted_entry(uid: &str, age: u64, has_backup: bool) -> Entry {
 }
 
 fn purged(record: &Record) -> Vec<(String, Lifecycle)> {
-    let purged = record.assignments().filter(|it| it.is_purged());
-    purged.map(|it| (it.volume.name(), it.lifecycle)).collect()
+    let purged = record
+        .assignments()
+        .filter(|assignment| assignment.is_purged());
+    purged
+        .map(|assignment| (assignment.volume.name(), assignment.lifecycle))
+        .collect()
 }
 
 #[test]
@@ -220,7 +230,7 @@ fn persistent_volume_of_an_excluded_claim_is_not_repaired() {
             cluster.claims.insert("db".into(), claim);
             cluster
                 .volumes
-                .extend(local.clone().map(|it| ("db".into(), it)));
+                .extend(local.clone().map(|local| ("db".into(), local)));
             let record = reconcile_steady(cluster, vec![entry]);
             assert_eq!(record.operation.is_some(), is_repaired);
             let assignment = record.assignments().next().unwrap();

@@ -70,7 +70,7 @@ impl Fixture {
         self.record
             .assignments()
             .cloned()
-            .for_each(|it| node.recover(it));
+            .for_each(|assignment| node.recover(assignment));
         for (id, snapshot) in &self.backups {
             node.facts.volumes.entry(*id).or_default().repository = Some(Repository {
                 newest: vec![snapshot.clone()],

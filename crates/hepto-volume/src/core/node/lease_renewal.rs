@@ -22,7 +22,7 @@ fn renewal_time(entry: &Entry, lease: Duration) -> Duration {
 /// Sets the end of the lease for a newer assignment.
 pub(super) fn carry_over(entry: &mut Entry, old: Option<&Assignment>, new: &Assignment, now: Now) {
     let full = new.lease().map_or(Duration::ZERO, |lease| now.boot + lease);
-    let epoch = |it: &Assignment| (it.version.generation, it.version.epoch);
+    let epoch = |assignment: &Assignment| (assignment.version.generation, assignment.version.epoch);
     let old = old.filter(|old| epoch(old) == epoch(new) && old.lease().is_some());
     entry.lease_end = match old {
         Some(_) => entry.lease_end.min(full),
@@ -70,21 +70,21 @@ impl Node {
 
     pub(super) fn next_renewal(&self) -> Option<Duration> {
         let entries = self.saved.volumes.values();
-        let times = entries.filter_map(|it| Some(renewal_time(it, it.lease(&self.name)?)));
+        let times = entries.filter_map(|entry| Some(renewal_time(entry, entry.lease(&self.name)?)));
         Some(times.min()?.max(self.next_renewal))
     }
 
     /// Handles [`crate::requests::RenewRequest`] from `peer`, and returns the grants.
     pub fn renew(&mut self, peer: &str, mut requests: Vec<Lease>, now: Now) -> Vec<Lease> {
         requests.retain(|request| {
-            self.assignment(request.volume).is_some_and(|it| {
-                it.primary == peer
-                    && it.is_backup_node(&self.name)
-                    && it.version.epoch == request.epoch
-                    && it.version.phase != Phase::Revoked
+            self.assignment(request.volume).is_some_and(|assignment| {
+                assignment.primary == peer
+                    && assignment.is_backup_node(&self.name)
+                    && assignment.version.epoch == request.epoch
+                    && assignment.version.phase != Phase::Revoked
             })
         });
-        let renewals = requests.iter().map(|it| (it.volume, now.boot));
+        let renewals = requests.iter().map(|request| (request.volume, now.boot));
         self.renewed_at.extend(renewals);
         requests
     }
@@ -94,7 +94,7 @@ impl Node {
         for grant in grants {
             // A failover revokes the epoch only on the current backup nodes.
             let assignment = self.assignment(grant.volume);
-            if assignment.is_some_and(|it| it.is_backup_node(peer)) {
+            if assignment.is_some_and(|assignment| assignment.is_backup_node(peer)) {
                 self.extend_lease(grant, now);
             }
         }

@@ -28,7 +28,10 @@ impl Node {
     /// failed is omitted until its retry.
     pub fn jobs(&self, now: Now) -> Vec<Job> {
         let mut jobs = self.pending_jobs(now);
-        let waiting = self.failures.iter().filter(|it| now.boot < it.retry_at);
+        let waiting = self
+            .failures
+            .iter()
+            .filter(|failure| now.boot < failure.retry_at);
         jobs.retain(|job| !waiting.clone().any(|failure| failure.job == *job));
         jobs.sort_by_cached_key(|job| self.position(job));
         jobs
@@ -44,7 +47,7 @@ impl Node {
             let is_due = self.can_back_up(entry)
                 && assignment.lifecycle == Lifecycle::Bound
                 && assignment.version.phase == Phase::Active
-                && restore.is_none_or(|it| it.destination != Destination::InPlace);
+                && restore.is_none_or(|restore| restore.destination != Destination::InPlace);
             if !is_due {
                 continue;
             }
@@ -102,7 +105,7 @@ impl Node {
             let facts = self.facts.volumes.get(&entry.assignment.id());
             if self.key_changes.contains_key(&entry.assignment.id()) {
                 jobs.push(Job::Rekey(entry.assignment.id()));
-            } else if let Some(repository) = facts.and_then(|it| it.repository.as_ref()) {
+            } else if let Some(repository) = facts.and_then(|facts| facts.repository.as_ref()) {
                 jobs.extend(self.repository_job(&entry.assignment, repository, now));
             }
         }
@@ -140,7 +143,7 @@ impl Node {
             let Some(task) = &assignment.backup else {
                 continue;
             };
-            let done = entry.task(task.id).map(|it| &it.snapshots);
+            let done = entry.task(task.id).map(|task| &task.snapshots);
             for node in &task.nodes {
                 if done.is_none_or(|done| !done.contains_key(node)) {
                     let key = (task.id, task.kind, assignment.volume.application(), node);
@@ -159,7 +162,9 @@ impl Node {
             let capture = Capture {
                 application,
                 to: to.clone(),
-                volumes: assignments.map(|it| (it.id(), it.version.epoch)).collect(),
+                volumes: assignments
+                    .map(|assignment| (assignment.id(), assignment.version.epoch))
+                    .collect(),
             };
             Job::Backup {
                 task,
@@ -199,7 +204,7 @@ impl Node {
         });
         if let Some(branch) = branches
             .clone()
-            .find(|it| assignment.discarded.contains(it))
+            .find(|branch| assignment.discarded.contains(branch))
         {
             return Some(Job::DiscardSnapshots(assignment.id(), branch));
         }
@@ -263,7 +268,7 @@ impl Node {
             let has_new_identity = apply_to(entry, &self.name, job, outcome, index);
             if !entry.stores_password(&self.name) {
                 self.passwords
-                    .extend(entry.password.take().map(|it| (id, it)));
+                    .extend(entry.password.take().map(|password| (id, password)));
             }
             if let Some(facts) = self.facts.volumes.get_mut(&id) {
                 facts.is_missing &= !has_new_identity;
@@ -301,7 +306,11 @@ fn apply_to(entry: &mut Entry, node: &str, job: &Job, outcome: &Outcome, index: 
             if let Outcome::Snapshots(ids) = outcome
                 && let Some(id) = ids.get(index)
             {
-                let count = entry.assignment.backup.as_ref().map(|it| it.nodes.len());
+                let count = entry
+                    .assignment
+                    .backup
+                    .as_ref()
+                    .map(|backup| backup.nodes.len());
                 entry.update_task(*task, |state| {
                     state.snapshots.insert(capture.to.clone(), id.clone());
                     state.is_done = Some(state.snapshots.len()) >= count;

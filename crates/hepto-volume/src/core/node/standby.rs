@@ -28,7 +28,7 @@ impl Node {
 
     /// Starts and gives up standby copies according to the assignments and the facts.
     pub fn reconcile_standby(&mut self) {
-        for id in Vec::from_iter(self.saved.volumes.keys().copied()) {
+        for id in self.saved.volumes.keys().copied().collect::<Vec<_>>() {
             let standby = self.next_standby(&self.saved.volumes[&id]);
             let entry = self.saved.volumes.get_mut(&id).expect("it is a key");
             // After an aborted move, the directory must stop counting as that move's restore.

@@ -178,14 +178,14 @@ impl Entry {
     }
 
     pub fn task(&self, id: TaskId) -> Option<&TaskState> {
-        let task = self.tasks.iter().find(|(it, _)| *it == id);
+        let task = self.tasks.iter().find(|(other, _)| *other == id);
         task.map(|(_, state)| state)
     }
 
     pub fn update_task(&mut self, id: TaskId, update: impl FnOnce(&mut TaskState)) {
         let mut state = self.task(id).cloned().unwrap_or_default();
         update(&mut state);
-        self.tasks.retain(|(it, _)| *it != id);
+        self.tasks.retain(|(other, _)| *other != id);
         self.tasks.push((id, state));
     }
 

@@ -16,7 +16,9 @@ pub fn parts(group: Group) -> Vec<Part> {
     let mut parts = Vec::new();
     for member in group.members() {
         let successors = member.successors().into_iter();
-        let targets = Vec::from_iter(successors.map(|node| (node.into(), TAKEOVER_TIME)));
+        let targets: Vec<_> = successors
+            .map(|node| (node.into(), TAKEOVER_TIME))
+            .collect();
         if !targets.is_empty() {
             parts.push(Part {
                 primary: group.primary().into(),
@@ -37,7 +39,7 @@ pub fn problems(group: Group, pods: &Pods) -> Vec<Diagnostic> {
     let mut problems = Vec::new();
     for member in group
         .members()
-        .filter(|it| it.instance.is_primary && view.is_replicated(it.id))
+        .filter(|member| member.instance.is_primary && view.is_replicated(member.id))
     {
         let database = member.database();
         let node = group.primary();

@@ -289,7 +289,7 @@ fn old_backup_node_and_single_master_are_warnings() {
     fixture.peers.0.get_mut("happy").unwrap().time = None;
     fixture.cluster.nodes.get_mut("doc").unwrap().is_master = true;
     let recovery = fixture.assess();
-    let codes = Vec::from_iter(recovery.warnings.iter().map(Diagnostic::code));
+    let codes: Vec<_> = recovery.warnings.iter().map(Diagnostic::code).collect();
     assert_eq!(codes, [Code::W_OBJECTS_MISSING, Code::W_VOLUME_RECOVERY]);
     assert!(recovery.parts[0].targets.is_ok());
 }

@@ -20,7 +20,7 @@ fn automatic_failover_keeps_and_reports_the_last_writes() {
     assert!(world.run_until(10 * MINUTE, runs_elsewhere));
     assert_seconds(world.time - start, 240..420);
     world.sides[CERES] = 0;
-    let is_reported = |it: &mut World| problems(it).contains(&Code::W_VOLUME_DIVERGED);
+    let is_reported = |world: &mut World| problems(world).contains(&Code::W_VOLUME_DIVERGED);
     assert!(world.run_until(2 * MINUTE, is_reported));
     world.check_recovery();
 }
@@ -92,7 +92,7 @@ fn downgraded_primary_is_not_failed_over_automatically() {
 fn primary_that_reaches_a_backup_node_keeps_running() {
     let mut world = steady("automatic");
     world.broken_link = Some([0, CERES]);
-    let has_stopped = |it: &mut World| it.time - it.ledger.last_write.0 > SECOND;
+    let has_stopped = |world: &mut World| world.time - world.ledger.last_write.0 > SECOND;
     assert!(!world.run_until(2 * MINUTE, has_stopped));
     assert_eq!(world.primary(), CERES);
 }
@@ -104,7 +104,7 @@ fn primary_keeps_running_without_backup_nodes_while_the_master_grants_leases() {
     world.masters[1].is_leader = true;
     world.power_off(0);
     world.power_off(PLUTO);
-    let has_stopped = |it: &mut World| it.time - it.ledger.last_write.0 > SECOND;
+    let has_stopped = |world: &mut World| world.time - world.ledger.last_write.0 > SECOND;
     assert!(!world.run_until(2 * MINUTE, has_stopped));
 }
 
@@ -228,7 +228,7 @@ fn automatic_failover_of_only_one_claim_is_reported_and_fences_nothing() {
             .data
             .record
             .assignments()
-            .all(|it| it.lease().is_none())
+            .all(|assignment| assignment.lease().is_none())
     );
 }
 
@@ -271,7 +271,10 @@ fn failover_wins_against_a_higher_epoch_that_the_restored_master_does_not_know()
     world.boot(CERES);
     world.check_recovery();
     let mut assignments = world.api.data.record.assignments();
-    assert!(assignments.all(|it| it.version.epoch == 4 && it.primary != "ceres"));
+    assert!(
+        assignments
+            .all(|assignment| assignment.version.epoch == 4 && assignment.primary != "ceres")
+    );
 }
 
 #[test]
@@ -302,7 +305,7 @@ fn briefly_unreadable_directory_starts_no_failover() {
     for is_unreadable in [true, false, true, false] {
         world.machines[CERES].disk(volume_ids()[0]).is_unreadable = is_unreadable;
         world.refresh(CERES);
-        assert!(!world.run_until(MINUTE, |it| it.api.data.record.operation.is_some()));
+        assert!(!world.run_until(MINUTE, |world| world.api.data.record.operation.is_some()));
     }
 }
 
@@ -403,7 +406,7 @@ fn move_attaches_the_volumes_although_a_new_directory_is_lost() {
     run_to(&mut world, Step::Attach);
     let operation = world.api.data.record.operation.clone().unwrap();
     assert_eq!(
-        operation.error.map(|it| it.code()),
+        operation.error.map(|error| error.code()),
         Some(Code::E_VOLUME_REFUSED)
     );
 }

@@ -7,11 +7,11 @@ fn backup_node_that_withdraws_its_offer_is_replaced() {
     let mut world = steady("automatic");
     world.machines[PLUTO].offer = 0;
     world.refresh(PLUTO);
-    let is_released = |it: &mut World| {
-        it.machines[PLUTO]
+    let is_released = |world: &mut World| {
+        world.machines[PLUTO]
             .disks
             .values()
-            .all(|it| it.repository.is_empty())
+            .all(|disk| disk.repository.is_empty())
     };
     assert!(world.run_until(2 * MINUTE, is_released));
     assert_eq!(backup_nodes(&world), ["mars", "venus"]);

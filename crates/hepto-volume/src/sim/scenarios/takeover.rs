@@ -104,7 +104,7 @@ fn backed_up(world: &World, kind: SnapshotKind) -> BTreeSet<u64> {
 fn assert_ceres_wins(world: &mut World, loser: &str) {
     let own = writes(world, 0);
     let all = backed_up(world, SnapshotKind::Regular);
-    let foreign = &all - &BTreeSet::from_iter(own.clone());
+    let foreign = &all - &own.clone().into_iter().collect::<BTreeSet<_>>();
     assert!(!foreign.is_empty());
     world.sides = [0; 4];
     world.faults.network = 5;
@@ -141,7 +141,12 @@ fn application_fails_over_to_the_backup_node_beside_the_new_master() {
         assert_seconds(world.time - start, 0..30);
         assert!(is_pod_ready(&world));
         assert!(!problems(&mut world).contains(&Code::W_VOLUME_DEGRADED));
-        assert!(BTreeSet::from_iter(writes(&world, 0)).is_superset(&saved));
+        assert!(
+            writes(&world, 0)
+                .into_iter()
+                .collect::<BTreeSet<_>>()
+                .is_superset(&saved)
+        );
         let before = version(&world).epoch;
         recover(&mut world, false);
         assert_eq!(version(&world).epoch, before);
@@ -238,8 +243,8 @@ fn old_machine_uploads_its_last_writes_under_another_name() {
         world.sides[MARS] = 1;
         world.run(20 * SECOND);
         let live = world.machines[MARS].disk(volume_ids()[0]).live.clone();
-        let late =
-            &BTreeSet::from_iter(live.unwrap().writes) - &backed_up(&world, SnapshotKind::Regular);
+        let late = &live.unwrap().writes.into_iter().collect::<BTreeSet<_>>()
+            - &backed_up(&world, SnapshotKind::Regular);
         assert!(!late.is_empty());
         let old = &mut world.machines[MARS];
         let saved = old.saved.clone();

@@ -73,7 +73,8 @@ impl Run<'_, '_> {
             (Step::Restore, _) if is_in_place && !partial.is_empty() => {
                 let volumes = partial.join(", ");
                 let error = diagnostic!(E_VOLUME_FAILED::partial, volumes, cause);
-                self.context.edit_operation(|it| it.error = Some(error));
+                self.context
+                    .edit_operation(|operation| operation.error = Some(error));
                 self.restart();
             }
             _ if has_reverted && is_in_place => {
@@ -96,10 +97,10 @@ impl Run<'_, '_> {
             return self.context.advance(Outcome::MustReopen);
         }
         let was_forced = self.operation.kind == OperationKind::Backup { force: true };
-        self.context.edit_volumes(|it| {
-            it.backup = None;
-            it.restore = None;
-            it.may_adopt &= !was_forced;
+        self.context.edit_volumes(|assignment| {
+            assignment.backup = None;
+            assignment.restore = None;
+            assignment.may_adopt &= !was_forced;
         });
         match (self.operation.step, &self.operation.undo_cause) {
             (Step::Detach | Step::StopPods, _) => self.context.advance(Outcome::WasAborted),
@@ -123,7 +124,8 @@ impl Run<'_, '_> {
             let targets = restore.filter(|task| task.destination == Destination::Staging);
             unknown.extend(targets.map(|task| task.node.as_str()).filter(is_unknown));
             let nodes = assignment.backup_nodes.iter().map(String::as_str);
-            if assignment.version.phase == Phase::Revoked || nodes.clone().all(|it| is_unknown(&it))
+            if assignment.version.phase == Phase::Revoked
+                || nodes.clone().all(|node| is_unknown(&node))
             {
                 unknown.extend(nodes.filter(is_unknown));
             }
@@ -131,12 +133,12 @@ impl Run<'_, '_> {
         if !unknown.is_empty() && !self.is_forced() {
             return unknown.iter().for_each(|node| self.note_if_failing(node));
         }
-        self.context.edit_volumes(|it| {
-            it.version.epoch += 1;
-            it.version.phase = Phase::Active;
-            it.backup = None;
-            it.restore = None;
-            it.is_lease_confirmed = false;
+        self.context.edit_volumes(|assignment| {
+            assignment.version.epoch += 1;
+            assignment.version.phase = Phase::Active;
+            assignment.backup = None;
+            assignment.restore = None;
+            assignment.is_lease_confirmed = false;
         });
         self.context.advance(Outcome::Done);
     }

@@ -12,15 +12,18 @@ impl Run<'_, '_> {
     /// Returns the effects that attach or detach the PersistentVolumes of existing claims.
     fn placements(&self, is_attached: bool) -> Vec<Effect> {
         let view = self.group.world.view;
-        let place = |it: &&Assignment| {
-            let found = view.found.get(&it.id()).and_then(|it| it.manifest.clone());
-            let manifest = self.context.old.volumes[&it.id()]
+        let place = |assignment: &&Assignment| {
+            let found = view
+                .found
+                .get(&assignment.id())
+                .and_then(|found| found.manifest.clone());
+            let manifest = self.context.old.volumes[&assignment.id()]
                 .manifest
                 .clone()
                 .or(found)?;
-            let node = is_attached.then(|| it.primary.clone());
+            let node = is_attached.then(|| assignment.primary.clone());
             let effect = Effect::Place { manifest, node };
-            view.exists(it.id()).then_some(effect)
+            view.exists(assignment.id()).then_some(effect)
         };
         self.group.volumes.iter().filter_map(place).collect()
     }

@@ -22,7 +22,9 @@ impl<'c> Run<'c, '_> {
     fn instances(&self) -> Vec<Instance<'c>> {
         let entries = self.operation.volumes.iter();
         let entries = entries.filter_map(|id| self.context.old.volumes.get(id));
-        let mut instances = Vec::from_iter(entries.filter_map(|it| Instance::of(&it.template)));
+        let mut instances: Vec<_> = entries
+            .filter_map(|entry| Instance::of(&entry.template))
+            .collect();
         instances.sort_by_key(|instance| instance.name);
         instances.dedup_by_key(|instance| instance.name);
         instances
@@ -125,7 +127,8 @@ impl<'c> Run<'c, '_> {
                     database = instance.database,
                     namespace
                 );
-                self.context.edit_operation(|it| it.error = Some(error));
+                self.context
+                    .edit_operation(|operation| operation.error = Some(error));
                 return false;
             }
         }
@@ -198,7 +201,10 @@ impl<'c> Run<'c, '_> {
     pub(super) fn check_databases_absent(&self, namespace: &str) -> Result<(), Diagnostic> {
         for instance in self.instances() {
             let members = self.group.world.view.members(namespace, instance.database);
-            if let Some(other) = members.iter().find(|it| it.instance.name != instance.name) {
+            if let Some(other) = members
+                .iter()
+                .find(|member| member.instance.name != instance.name)
+            {
                 return Err(diagnostic!(
                     E_VOLUME_RECREATED::meanwhile,
                     volume = other.name()

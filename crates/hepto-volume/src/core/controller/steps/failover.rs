@@ -42,10 +42,12 @@ impl<'a> Run<'_, 'a> {
         }
         let is_revoked_on = |run: &Self, node: &str| {
             let mut volumes = run.group.volumes.iter();
-            volumes.all(|it| {
-                let version = peers.volume(node, it.id()).map(|it| it.assignment.version);
-                let is_involved = it.primary == node || it.is_backup_node(node);
-                !is_involved || version.is_some_and(|known| known.is_same_phase(it.version))
+            volumes.all(|volume| {
+                let version = peers
+                    .volume(node, volume.id())
+                    .map(|report| report.assignment.version);
+                let is_involved = volume.primary == node || volume.is_backup_node(node);
+                !is_involved || version.is_some_and(|known| known.is_same_phase(volume.version))
             })
         };
         // A primary that has lost only a directory fences itself before it responds.
@@ -73,7 +75,11 @@ impl<'a> Run<'_, 'a> {
         let timer = &mut self.context.timers.revoked;
         timer.take_if(|(operation, _)| *operation != id);
         let since = timer.get_or_insert((id, now)).1;
-        let lease = group.volumes.iter().filter_map(|it| it.lease()).max();
+        let lease = group
+            .volumes
+            .iter()
+            .filter_map(|volume| volume.lease())
+            .max();
         Ok(now >= since + fence_time(lease.unwrap_or_default()))
     }
 
@@ -112,10 +118,10 @@ impl<'a> Run<'_, 'a> {
         let Some(points) = points.map(restore_points) else {
             return false;
         };
-        let is_current = self.group.volumes.iter().all(|it| {
-            let task = it.restore.as_ref();
+        let is_current = self.group.volumes.iter().all(|volume| {
+            let task = volume.restore.as_ref();
             let current = task.map(|task| RestorePoint::new(&task.from, &task.snapshot));
-            current.as_ref() == points.get(&it.id())
+            current.as_ref() == points.get(&volume.id())
         });
         if is_current {
             return false;
@@ -207,7 +213,7 @@ impl<'a> Run<'_, 'a> {
                 // The node keeps retrying, and `status` names it.
                 let node = task.node;
                 self.context
-                    .edit_operation(|it| it.waiting_for.extend([node]));
+                    .edit_operation(|operation| operation.waiting_for.extend([node]));
             }
         }
         Ok(())

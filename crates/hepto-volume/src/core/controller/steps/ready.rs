@@ -118,7 +118,7 @@ impl Run<'_, '_> {
         let rounded = Duration::from_secs(waited.as_secs() / interval * interval);
         if rounded > saved {
             self.context
-                .edit_operation(|it| it.waited_s = Some(rounded.into()));
+                .edit_operation(|operation| operation.waited_s = Some(rounded.into()));
         }
         waited
     }

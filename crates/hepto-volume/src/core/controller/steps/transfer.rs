@@ -53,8 +53,8 @@ impl Run<'_, '_> {
     /// Requests restores into the staging directories on `node`.
     pub(super) fn request_staging(&mut self, node: &str, points: &RestorePoints, outcome: Outcome) {
         let id = self.context.ids.next();
-        self.context.edit_volumes(|it| {
-            it.restore = points.get(&it.id()).map(|point| RestoreTask {
+        self.context.edit_volumes(|assignment| {
+            assignment.restore = points.get(&assignment.id()).map(|point| RestoreTask {
                 id,
                 node: node.into(),
                 from: point.node.clone(),
@@ -117,14 +117,18 @@ impl Run<'_, '_> {
         self.group.volumes.iter().all(|assignment| {
             assignment.restore.as_ref().is_none_or(|task| {
                 let report = self.peers.confirmed(&task.node, assignment);
-                report.is_some_and(|it| it.task(task.id).is_some())
+                report.is_some_and(|report| report.task(task.id).is_some())
                     && self.peers.confirmed(&task.from, assignment).is_some()
             })
         })
     }
 
     pub(super) fn restore_tasks(&self) -> Vec<RestoreTask> {
-        let tasks = self.group.volumes.iter().map(|it| it.restore.clone());
+        let tasks = self
+            .group
+            .volumes
+            .iter()
+            .map(|volume| volume.restore.clone());
         tasks.flatten().collect()
     }
 
@@ -161,7 +165,7 @@ impl Run<'_, '_> {
             (Some(points), OperationKind::Move { to }) => {
                 let is_slow = self.elapsed() > MAX_PRE_COPY_STEP;
                 self.context
-                    .edit_operation(|it| it.is_backup_slow = is_slow);
+                    .edit_operation(|operation| operation.is_backup_slow = is_slow);
                 self.request_staging(to, &points, Outcome::Done);
             }
             (Some(_), kind @ OperationKind::Restore { .. }) => {
@@ -175,9 +179,9 @@ impl Run<'_, '_> {
                 if !self.await_labels()? {
                     return Ok(());
                 }
-                let clear = |it: &mut Assignment| {
-                    it.backup = None;
-                    it.may_adopt = false;
+                let clear = |assignment: &mut Assignment| {
+                    assignment.backup = None;
+                    assignment.may_adopt = false;
                 };
                 self.context.edit_volumes(clear);
                 self.context.finish(None);
@@ -207,7 +211,8 @@ impl Run<'_, '_> {
             match &self.group.volumes[0].restore {
                 Some(task) if is_slow && self.operation.repetitions < MAX_REPETITIONS => {
                     self.request_backup_near(&task.from, Outcome::MustRepeat)?;
-                    self.context.edit_operation(|it| it.repetitions += 1);
+                    self.context
+                        .edit_operation(|operation| operation.repetitions += 1);
                 }
                 _ => self.context.advance(Outcome::Done),
             }
@@ -281,34 +286,41 @@ impl Run<'_, '_> {
         let nodes = group.world.backup_nodes(to, group.volumes);
         let allows_lease = World::allows_lease(to, &nodes);
         self.start_lineages();
-        self.context.edit_volumes(|it| {
-            it.version.epoch += 1;
-            it.version.phase = Phase::Active;
-            it.is_lease_confirmed = false;
+        self.context.edit_volumes(|assignment| {
+            assignment.version.epoch += 1;
+            assignment.version.phase = Phase::Active;
+            assignment.is_lease_confirmed = false;
             // A forced failover leaves a volume without a backup on the old primary.
-            let Some(task) = it.restore.take() else {
+            let Some(task) = assignment.restore.take() else {
                 return;
             };
-            it.version.generation += 1;
-            it.primary = to.into();
-            it.origin = Some(task.id);
-            it.may_adopt = false;
-            it.handover = it.backup.take().map(|task| task.id);
-            it.has_backup = false;
-            it.is_replicated = false;
+            assignment.version.generation += 1;
+            assignment.primary = to.into();
+            assignment.origin = Some(task.id);
+            assignment.may_adopt = false;
+            assignment.handover = assignment.backup.take().map(|task| task.id);
+            assignment.has_backup = false;
+            assignment.is_replicated = false;
             if !allows_lease {
-                it.failover_delay = None;
+                assignment.failover_delay = None;
             }
-            it.backup_nodes.clone_from(&nodes);
+            assignment.backup_nodes.clone_from(&nodes);
         });
-        let moved = group.volumes.iter().filter(|it| it.restore.is_some());
-        let moved = moved.map(|it| it.id()).collect();
+        let moved = group
+            .volumes
+            .iter()
+            .filter(|volume| volume.restore.is_some());
+        let moved = moved.map(|assignment| assignment.id()).collect();
         self.context.edit_operation(|operation| {
             operation.volumes = moved;
             operation.moved_from = Some(primary.into());
         });
         let note = format!("the primary changes from {primary} to {to}");
-        for assignment in group.volumes.iter().filter(|it| it.restore.is_some()) {
+        for assignment in group
+            .volumes
+            .iter()
+            .filter(|volume| volume.restore.is_some())
+        {
             self.context
                 .publish(assignment.id(), false, "PrimaryChanged", &note);
         }

@@ -158,5 +158,5 @@ fn revert_does_not_wait_for_a_workload_that_it_may_have_deleted() {
     };
     let record = plan(operation, &Pods::default(), 1, Ok(())).record.unwrap();
     let expected = record.operation.unwrap().expected;
-    assert_eq!(Vec::from_iter(expected.keys()), ["Deployment/web"]);
+    assert_eq!(expected.keys().collect::<Vec<_>>(), ["Deployment/web"]);
 }

@@ -129,7 +129,11 @@ fn another_instance_takes_over_unless_all_share_a_home() {
     let recovery = fixture.assess();
     assert_eq!(recovery.warnings, []);
     assert_eq!(
-        Vec::from_iter(recovery.parts.iter().map(|it| it.is_replicated)),
+        recovery
+            .parts
+            .iter()
+            .map(|part| part.is_replicated)
+            .collect::<Vec<_>>(),
         [true; 2]
     );
     fixture.cluster.nodes.get_mut("grumpy").unwrap().zone = Some("doc".into());
@@ -141,7 +145,11 @@ fn another_instance_takes_over_unless_all_share_a_home() {
     );
     assert_eq!(recovery.problems, [warning]);
     assert_eq!(
-        Vec::from_iter(recovery.parts.into_iter().flat_map(|it| it.volumes)),
+        recovery
+            .parts
+            .into_iter()
+            .flat_map(|part| part.volumes)
+            .collect::<Vec<_>>(),
         ["blog/db-1"]
     );
 }
@@ -317,8 +325,8 @@ fn replicas_have_no_lease_although_failover_is_automatic() {
     let mut fixture = fixture(&[("files", "doc", 1)]);
     fixture.annotate("failover", "automatic");
     let has_delay = |name| {
-        fixture.with_world(|it| {
-            it.view.found[&VolumeId::of_claim(name)]
+        fixture.with_world(|fixture| {
+            fixture.view.found[&VolumeId::of_claim(name)]
                 .policy
                 .failover_delay
                 .is_some()
