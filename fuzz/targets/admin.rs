@@ -7,6 +7,7 @@ use hepto_access::command::{frame, policy};
 use hepto_access::list::{Grant, List, Scope, token_digest};
 use hepto_access::requests::Exchange;
 use hepto_access::{Authority, profile, proxy};
+use hepto_base::Timestamp;
 use hepto_fuzz as _;
 use libfuzzer_sys::fuzz_target;
 
@@ -52,8 +53,8 @@ fn check_request(text: &str) -> Option<()> {
         token_digest: token_digest("token"),
         gateways: Vec::new(),
         added_by: String::new(),
-        added_at: 0,
-        expires_at: 0,
+        added_at: Timestamp::EPOCH,
+        expires_at: Timestamp::EPOCH,
     };
     let request = proxy::translate(&grant, &builder.body(()).ok()?.into_parts().0).ok()?;
     let is_identity = |name: &str| {

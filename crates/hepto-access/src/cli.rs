@@ -57,7 +57,7 @@ fn row(grant: &Grant) -> Vec<String> {
         Scope::Backups => "backups only".into(),
     };
     let mut expires = rfc3339(grant.expires_at);
-    if grant.expires_at <= Timestamp::now().0 {
+    if grant.expires_at <= Timestamp::now() {
         expires += " (expired)";
     }
     vec![

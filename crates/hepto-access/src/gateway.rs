@@ -39,7 +39,7 @@ impl Gateway {
 
     /// Updates the listener, and waits briefly for a connection.
     async fn accept(&mut self, shared: &Arc<Shared>) -> io::Result<()> {
-        let now = Timestamp::now().0;
+        let now = Timestamp::now();
         let has_clients = lock(&shared.replica).clients(now).next().is_some();
         let overlay = match shared.members.local_address() {
             Some(IpAddr::V6(overlay)) if has_clients => overlay,

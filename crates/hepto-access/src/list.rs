@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -50,9 +51,9 @@ pub struct Grant {
     /// The administrator who created it, or `root@MASTER`.
     pub added_by: String,
     /// Unix time.
-    pub added_at: u64,
-    /// Unix time.
-    pub expires_at: u64,
+    pub added_at: Timestamp,
+    /// When the access ends.
+    pub expires_at: Timestamp,
 }
 
 impl Grant {

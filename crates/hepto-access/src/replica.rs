@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use hepto_base::Backoff;
 use hepto_base::name::NodeName;
+use hepto_base::{Backoff, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_rpc::{SyncPolicy, SyncSchedule};
 
@@ -23,7 +23,7 @@ const SYNC_POLICY: SyncPolicy = SyncPolicy {
 const DISCOVERY_TIME: Duration = Duration::from_secs(10);
 /// A node that is shutting down refuses requests too, but not for this long.
 const UNSUPPORTED_TIME: Duration = Duration::from_secs(600);
-const DAY: u64 = 86_400;
+const DAY: Duration = Duration::from_hours(24);
 /// The exchanges with another node.
 struct Peer {
     is_live: bool,
@@ -162,19 +162,19 @@ impl Replica {
     }
 
     /// Returns the grants for which this node is a gateway at the Unix time `now`.
-    pub fn clients(&self, now: u64) -> impl Iterator<Item = &Grant> {
+    pub fn clients(&self, now: Timestamp) -> impl Iterator<Item = &Grant> {
         let grants = self.list.grants();
         grants.filter(move |grant| now < grant.expires_at && grant.gateways.contains(&self.node))
     }
 
     /// Returns the grant if this master admits it at the Unix time `now`.
-    pub fn admit(&self, id: GrantId, now: u64) -> Option<&Grant> {
+    pub fn admit(&self, id: GrantId, now: Timestamp) -> Option<&Grant> {
         let grant = self.list.grant(id)?;
         (now < grant.expires_at && self.suspension(grant, now).is_none()).then_some(grant)
     }
 
     /// Returns why this master cannot determine whether a grant is valid.
-    fn suspension(&self, grant: &Grant, now: u64) -> Option<Diagnostic> {
+    fn suspension(&self, grant: &Grant, now: Timestamp) -> Option<Diagnostic> {
         if now + DAY < grant.added_at {
             return Some(diagnostic!(W_ADMIN_SUSPENDED::clock));
         }
@@ -189,7 +189,7 @@ impl Replica {
     }
 
     /// Returns a master's problems at the Unix time `now`.
-    pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
+    pub fn problems(&self, now: Timestamp) -> Vec<Diagnostic> {
         let valid = || self.list.grants().filter(|grant| now < grant.expires_at);
         let mut problems = Vec::new();
         problems.extend(valid().find_map(|grant| self.suspension(grant, now)));
@@ -226,9 +226,13 @@ mod tests {
     fn grant_needs_a_plausible_clock_and_warns_before_it_expires() {
         let master = replica("mars", &["mars"], None);
         for (now, is_admitted, code) in [
-            (0, false, Some(Code::W_ADMIN_SUSPENDED)),
-            (NOW - 60, true, None),
-            (NOW + YEAR - 1, true, Some(Code::W_ADMIN_EXPIRY)),
+            (Timestamp::EPOCH, false, Some(Code::W_ADMIN_SUSPENDED)),
+            (NOW - Duration::from_mins(1), true, None),
+            (
+                NOW + YEAR - Duration::from_secs(1),
+                true,
+                Some(Code::W_ADMIN_EXPIRY),
+            ),
             (NOW + YEAR, false, None),
         ] {
             assert_eq!(master.admit(1, now).is_some(), is_admitted, "{now}");

@@ -79,7 +79,7 @@ impl Administrators {
     fn clients(&mut self, overlay: Ipv6Addr) -> Vec<([u8; 32], Ipv6Addr)> {
         self.clients
             .retain(|_, (_, valid_at)| valid_at.elapsed() < TUNNEL_LINGER);
-        for grant in lock(&self.shared.replica).clients(Timestamp::now().0) {
+        for grant in lock(&self.shared.replica).clients(Timestamp::now()) {
             self.clients
                 .insert(grant.public_key, (grant.address(overlay), Instant::now()));
         }
@@ -123,7 +123,7 @@ impl Service for Administrators {
         problems.extend(lock(&self.shared.listen_error).clone());
         if self.shared.settings.authority.is_some() {
             problems.extend(lock(&self.shared.namespace_problems).clone());
-            problems.extend(lock(&self.shared.replica).problems(Timestamp::now().0));
+            problems.extend(lock(&self.shared.replica).problems(Timestamp::now()));
         }
         problems
     }
@@ -161,7 +161,7 @@ fn on_forward(
 ) -> Result<(), hepto_rpc::Error> {
     let gateway = call.peer.clone();
     let grant = lock(&shared.replica)
-        .admit(request.0, Timestamp::now().0)
+        .admit(request.0, Timestamp::now())
         .cloned();
     let grant = grant
         .filter(|grant| shared.settings.authority.is_some() && grant.gateways.contains(&gateway));

@@ -125,8 +125,8 @@ impl Shared {
     }
 
     /// Completes once `condition`, which also gets the Unix time, is false.
-    pub async fn wait_while(&self, condition: impl Fn(&Replica, u64) -> bool) {
-        while condition(&lock(&self.replica), Timestamp::now().0) {
+    pub async fn wait_while(&self, condition: impl Fn(&Replica, Timestamp) -> bool) {
+        while condition(&lock(&self.replica), Timestamp::now()) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -245,7 +245,10 @@ mod tests {
                 assert_eq!(grant.scope, scope);
                 assert_eq!(grant.gateways, [name("mars")]);
                 assert_eq!(grant.added_by, "root@mars");
-                assert_eq!(grant.expires_at - grant.added_at, validity);
+                assert_eq!(
+                    grant.expires_at.duration_since(grant.added_at).as_secs(),
+                    validity
+                );
                 assert!(replica.admit(grant.id, grant.added_at).is_some());
             }
         }

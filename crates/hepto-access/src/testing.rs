@@ -1,12 +1,15 @@
 //! Fixtures of the unit tests.
 
+use std::time::Duration;
+
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 
 use crate::Authority;
 use crate::list::{Entry, Grant, GrantId, Record, Scope, token_digest};
 
-pub const NOW: u64 = 1_800_000_000;
-pub const YEAR: u64 = 365 * 86_400;
+pub const NOW: Timestamp = Timestamp(1_800_000_000);
+pub const YEAR: Duration = Duration::from_hours(365 * 24);
 
 pub fn name(text: &str) -> NodeName {
     text.parse().expect("a node name")

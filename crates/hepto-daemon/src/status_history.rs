@@ -85,7 +85,7 @@ impl Quarters {
     /// Records a sample. Returns whether anything changed.
     fn record(&mut self, state: SpanState, now: Timestamp) -> bool {
         let before = self.clone();
-        self.advance_to(now.0 / QUARTER);
+        self.advance_to(now.0 / QUARTER.as_secs());
         if let Some(latest) = self.states.last_mut() {
             *latest = state.max(*latest);
         }
@@ -115,12 +115,16 @@ impl Quarters {
         let mut until_now = self.clone();
         // A quarter hour that has just begun has no sample yet.
         if !self.states.is_empty() {
-            until_now.advance_to((now.0 / QUARTER).saturating_sub(1).max(self.latest));
+            until_now.advance_to(
+                (now.0 / QUARTER.as_secs())
+                    .saturating_sub(1)
+                    .max(self.latest),
+            );
         }
         let same = until_now.states.chunk_by(|one, next| one == next);
         let span = |states: &[SpanState]| SpanStatus {
             state: states[0],
-            for_s: states.len() as u64 * QUARTER,
+            for_s: (QUARTER * states.len() as u32).into(),
         };
         same.map(span).collect()
     }
@@ -142,13 +146,13 @@ mod tests {
     use super::*;
 
     fn at(quarter: u64, minute: u64) -> Timestamp {
-        Timestamp(quarter * QUARTER + minute * 60)
+        Timestamp(quarter * QUARTER.as_secs() + minute * 60)
     }
 
     fn summary(quarters: &Quarters, now: Timestamp) -> Vec<(SpanState, u64)> {
         let spans = quarters.spans(now).into_iter();
         spans
-            .map(|span| (span.state, span.for_s / QUARTER))
+            .map(|span| (span.state, span.for_s.0 / QUARTER.as_secs()))
             .collect()
     }
 

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 use toml::Table;
 
@@ -27,7 +28,7 @@ pub struct Redeemed {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TakeoverProgress {
     /// The Unix time of the restored snapshot.
-    pub snapshot_time: u64,
+    pub snapshot_time: Timestamp,
     /// The lost master's settings that were not taken over.
     pub dropped_settings: Vec<String>,
     /// With `--new-keys`: the fingerprint of the master's identity.

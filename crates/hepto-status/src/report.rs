@@ -27,6 +27,7 @@ use std::iter;
 use std::net::SocketAddr;
 
 use derive_more::Display;
+use hepto_base::Seconds;
 use hepto_cluster_status::Group;
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_ingress::status::IngressStatus;
@@ -70,7 +71,7 @@ pub struct Status {
     /// The supervisor's PID.
     pub pid: u32,
     /// Seconds since the node started.
-    pub uptime_s: u64,
+    pub uptime_s: Seconds,
     /// Whether the binary is on probation after a reload, so that a failure would be rolled back.
     #[serde(default, rename = "on_trial")]
     pub on_probation: bool,

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use hepto_access::cli::remote::Remote;
-use hepto_base::atomic_file;
+use hepto_base::{Timestamp, atomic_file};
 use hepto_control::node_selection::Target;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_status::format::{bytes, rfc3339};
@@ -107,7 +107,7 @@ impl FileEntry {
             uid: node.uid,
             gid: node.gid,
             size: node.size,
-            modified: seconds.map(rfc3339),
+            modified: seconds.map(Timestamp).map(rfc3339),
             target,
         }
     }

@@ -190,8 +190,8 @@ pub fn failover(
     let age = time.map_or_else(String::new, |time| {
         format!(
             ", of {} ({} ago)",
-            rfc3339(time.0),
-            duration(time.until(clock::now()))
+            rfc3339(time),
+            duration(clock::now().duration_since(time))
         )
     });
     format!(

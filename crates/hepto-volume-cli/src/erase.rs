@@ -122,7 +122,7 @@ fn describe(plan: &ErasurePlan, erasure: &Erasure) -> Vec<String> {
     let selection = match erasure {
         Erasure::Before(time) => format!(
             "The backups of volumes and objects from before {}",
-            rfc3339(time.0)
+            rfc3339(time)
         ),
         Erasure::Name(name) => format!("The backups named {name}"),
     };
@@ -130,12 +130,12 @@ fn describe(plan: &ErasurePlan, erasure: &Erasure) -> Vec<String> {
     for target in &plan.targets {
         let backups = match &target.erased[..] {
             [] => "none".to_owned(),
-            [only] => format!("1, from {}", rfc3339(only.time.0)),
+            [only] => format!("1, from {}", rfc3339(only.time)),
             all @ [newest, .., oldest] => format!(
                 "{}, from {} to {}",
                 all.len(),
-                rfc3339(oldest.time.0),
-                rfc3339(newest.time.0)
+                rfc3339(oldest.time),
+                rfc3339(newest.time)
             ),
         };
         lines.push(format!("  {}: {backups}", location(target)));

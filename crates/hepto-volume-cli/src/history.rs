@@ -1,5 +1,7 @@
 //! A volume's snapshots: their table, and the choice of one to restore.
 
+use std::time::Duration;
+
 use hepto_base::{Timestamp, table};
 use hepto_status::format::{bytes, duration, rfc3339};
 use hepto_volume::clock;
@@ -72,7 +74,7 @@ impl HistoryEntry {
             name: snapshot.name().map(str::to_owned),
             snapshot: snapshot.id,
             node,
-            time: rfc3339(snapshot.time.0),
+            time: rfc3339(snapshot.time),
             kind: snapshot.kind,
             consistent: snapshot.is_consistent,
             primary: snapshot.primary,
@@ -139,8 +141,8 @@ pub fn selector(at: Option<&When>, snapshot: Option<&str>) -> Selector {
             eprintln!(
                 "warning: --at {} is in the future, so it has no effect. It is now {}; \
                  times are in UTC unless they end with an offset such as +01:00",
-                rfc3339(time.0),
-                rfc3339(now.0)
+                rfc3339(time),
+                rfc3339(now)
             );
             Selector::Newest
         }
@@ -179,7 +181,8 @@ fn describe_at(selection: &Selection, now: Timestamp) -> String {
             {
                 "These backups are from one instant.".to_owned()
             } else {
-                let difference = duration(oldest.time.until(newest.time).max(1));
+                let difference = newest.time.duration_since(oldest.time);
+                let difference = duration(difference.max(Duration::from_secs(1)));
                 format!(
                     "These backups are not from one instant: they differ in age by {difference}."
                 )
@@ -194,7 +197,7 @@ fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -
         let entry = HistoryEntry::new(node.clone(), snapshot.clone());
         let id = entry.short_id();
         let kind = entry.kind_text();
-        let age = duration(snapshot.time.until(now));
+        let age = duration(now.duration_since(snapshot.time));
         format!("{id} of {} ({age} ago; {kind}) on {node}", entry.time)
     };
     let neighbour = |point: Option<&Point>| point.map_or_else(|| "none".to_owned(), summary);
@@ -204,7 +207,7 @@ fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -
         format!("  newer: {}", neighbour(alternatives.newer.as_ref())),
     ];
     if point.1.data_time() < point.1.time {
-        let time = rfc3339(point.1.data_time().0);
+        let time = rfc3339(point.1.data_time());
         lines.insert(
             1,
             format!("  captured at {time}; later writes are not in it"),
@@ -250,7 +253,7 @@ mod tests {
         let entry = |(id, time, kind): (&str, u64, SnapshotKind)| HistoryEntry {
             snapshot: id.repeat(32),
             node: "happy".into(),
-            time: rfc3339(time),
+            time: rfc3339(Timestamp(time)),
             kind,
             triggered: false,
             requested: false,

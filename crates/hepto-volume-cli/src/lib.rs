@@ -166,14 +166,14 @@ fn history(args: &HistoryArgs) -> anyhow::Result<ExitCode> {
     let status = session.volumes()?;
     let volume = names::volume(&status, &args.volume)?;
     let history = session.history(volume, &args.volume)?;
-    let entries = history
+    let entries: Vec<_> = history
         .snapshots
         .iter()
         .map(|(node, snapshot)| HistoryEntry {
             earlier_claim: history.earlier_claim(snapshot).map(|id| id.to_string()),
             ..HistoryEntry::new(node.clone(), snapshot.clone())
-        });
-    let entries: Vec<_> = entries.collect();
+        })
+        .collect();
     let text = if entries.is_empty() {
         format!("no backups of {}\n", volume.name)
     } else {

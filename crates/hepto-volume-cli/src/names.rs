@@ -1,5 +1,6 @@
 //! Resolves the names on the command line, and suggests corrections for typos.
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_status::format::{bytes, duration};
 use hepto_status::{VolumeState, VolumeStatus, VolumesStatus};
@@ -16,7 +17,7 @@ pub fn volume<'a>(status: &'a VolumesStatus, name: &str) -> Result<&'a VolumeSta
         .clone()
         .filter(|volume| volume.name == name || volume.id == name);
     let rank = |volume: &&VolumeStatus| {
-        let age = volume.last_backup_age_s.unwrap_or(u64::MAX);
+        let age = volume.last_backup_age_s.unwrap_or(Seconds(u64::MAX));
         (volume.state == VolumeState::Deleted, age)
     };
     matching.min_by_key(rank).ok_or_else(|| {

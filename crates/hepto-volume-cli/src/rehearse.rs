@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use hepto_base::Seconds;
 use hepto_control::node_selection::Target;
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::{Diagnostic, Exit};
@@ -62,9 +63,9 @@ pub struct RehearsalReport {
     /// It ran with `--expect`.
     checked: bool,
     /// From the start of the restore until the pods were Ready, or until either failed.
-    seconds: u64,
+    seconds: Seconds,
     /// The part of that time that the volumes took.
-    restore_seconds: u64,
+    restore_seconds: Seconds,
     /// The copy is still running.
     kept: bool,
     /// The kinds of objects that were not copied.
@@ -119,11 +120,11 @@ pub fn run(args: &RehearseArgs) -> anyhow::Result<ExitCode> {
         namespace: args.namespace.clone(),
         copy: rehearsal.copy,
         node: rehearsal.node,
-        backup_time: rfc3339(rehearsal.backup_time.0),
+        backup_time: rfc3339(rehearsal.backup_time),
         passed: outcome.error.is_none(),
         checked: args.expect.is_some(),
-        seconds: outcome.total_time.as_secs(),
-        restore_seconds: outcome.restore_time.as_secs(),
+        seconds: outcome.total_time.into(),
+        restore_seconds: outcome.restore_time.into(),
         kept: outcome.is_kept,
         omitted_kinds: rehearsal.manifests.omitted_kinds,
         empty_volumes: rehearsal.manifests.empty_volumes,
@@ -160,8 +161,8 @@ fn describe(application: &str, rehearsal: &Rehearsal) -> String {
         manifests,
         ..
     } = rehearsal;
-    let time = rfc3339(backup_time.0);
-    let age = duration(backup_time.until(clock::now()));
+    let time = rfc3339(backup_time);
+    let age = duration(clock::now().duration_since(backup_time));
     let mut text = format!(
         "An isolated copy of {application} starts in the namespace {copy}, from the backup of {time} ({age} ago).\n\
          It runs on {node}, whose owner can then read its data and its SECRETS. The original keeps running."

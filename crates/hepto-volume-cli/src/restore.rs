@@ -271,7 +271,7 @@ impl Restore<'_> {
         match backup
             .stored
             .as_ref()
-            .map(|export| rfc3339(export.id.since.0))
+            .map(|export| rfc3339(export.id.since))
         {
             Some(time) if backup.is_export_later => {
                 eprintln!(
@@ -285,7 +285,7 @@ impl Restore<'_> {
         for (claim, newest) in &backup.left_out {
             eprintln!(
                 "The deleted claim {claim} is left out. To return its application to its last backup, of {}: hepto-node volume restore {claim}",
-                rfc3339(newest.time.0)
+                rfc3339(newest.time)
             );
         }
         let mut display = Progress::default();

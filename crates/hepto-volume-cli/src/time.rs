@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use hepto_base::Timestamp;
 use hepto_base::units::parse_duration;
 
-const DAY: u64 = 24 * 3600;
+const SECONDS_PER_DAY: u64 = 24 * 3600;
 /// No time zone is further from UTC.
 const MAX_OFFSET: i64 = 14 * 3600;
 
@@ -27,7 +27,7 @@ impl FromStr for When {
 
     fn from_str(text: &str) -> Result<When, ParseTimeError> {
         // Any current time will do to check the syntax.
-        parse_at(text.trim(), 100 * 365 * DAY).ok_or(ParseTimeError)?;
+        parse_at(text.trim(), Timestamp(100 * 365 * SECONDS_PER_DAY)).ok_or(ParseTimeError)?;
         Ok(When(text.trim().to_owned()))
     }
 }
@@ -35,22 +35,23 @@ impl FromStr for When {
 impl When {
     /// Returns the time, or the Unix epoch if it is earlier.
     pub fn resolve(&self, now: Timestamp) -> Timestamp {
-        Timestamp(parse_at(&self.0, now.0).unwrap_or(0))
+        parse_at(&self.0, now).unwrap_or(Timestamp::EPOCH)
     }
 }
 
-/// Both times are in seconds since the Unix epoch.
-fn parse_at(text: &str, now: u64) -> Option<u64> {
+/// Returns `None` if the text is malformed, or the time is before the Unix epoch.
+fn parse_at(text: &str, now: Timestamp) -> Option<Timestamp> {
     if let Some(age) = text.strip_suffix("ago") {
-        return now.checked_sub(parse_duration(age).ok()?.as_secs());
+        let age = parse_duration(age).ok()?;
+        return now.0.checked_sub(age.as_secs()).map(Timestamp);
     }
     // Only now, because a duration's "M" is months and its "m" minutes.
     let text = &*text.to_lowercase();
     let (text, offset) = split_offset(text)?;
     // Around midnight, "today" in the given time zone is not today in UTC.
-    let today = now.checked_add_signed(offset)? / DAY * DAY;
+    let today = now.0.checked_add_signed(offset)? / SECONDS_PER_DAY * SECONDS_PER_DAY;
     let (day, clock) = if let Some(clock) = text.strip_prefix("yesterday") {
-        (today.checked_sub(DAY)?, clock)
+        (today.checked_sub(SECONDS_PER_DAY)?, clock)
     } else if let Some(clock) = text.strip_prefix("today") {
         (today, clock)
     } else if let Some((date, clock)) = text.split_at_checked(10)
@@ -65,6 +66,7 @@ fn parse_at(text: &str, now: u64) -> Option<u64> {
     };
     let after_midnight = if clock.is_empty() { 0 } else { seconds(clock)? };
     day.checked_add_signed(after_midnight - offset)
+        .map(Timestamp)
 }
 
 /// Splits off `z`, `utc`, `±HH`, `±HHMM` or `±HH:MM`, as seconds ahead of UTC.
@@ -122,7 +124,7 @@ mod tests {
     use super::*;
 
     /// 2027-01-15T08:00:00Z.
-    const NOW: u64 = 1_800_000_000;
+    const NOW: Timestamp = Timestamp(1_800_000_000);
 
     #[test]
     fn absolute_and_relative_times_are_parsed() {

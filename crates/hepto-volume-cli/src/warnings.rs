@@ -1,5 +1,6 @@
 //! What an operation leaves undone, although it succeeds.
 
+use hepto_base::Timestamp;
 use hepto_status::format::rfc3339;
 use hepto_volume::command::{OtherVolume, Plan};
 use hepto_volume::model::OperationKind;
@@ -38,7 +39,7 @@ pub fn of(plan: &Plan) -> Vec<String> {
             ]
         }
         OperationKind::Failover { .. } => {
-            let time = rfc3339(plan.backup_times.map_or(0, |(_, time)| time.0));
+            let time = rfc3339(plan.backup_times.map_or(Timestamp::EPOCH, |(_, time)| time));
             let newer = newer.map(|others| {
                 let text = differ_in_age(&volumes, &others);
                 format!("{text} If they are all one application, roll the others back too: hepto-node volume restore {application} --at {time}")

@@ -3,7 +3,7 @@
 //! The node and the `volume` command both need this. As a separate crate, it keeps `hepto-status`,
 //! and everything that uses it, independent of `hepto-volume`.
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_status::format::rfc3339;
 use hepto_status::{
     ApplicationPart, ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, NodeLocalData,
@@ -44,7 +44,7 @@ pub fn published_status(
             .iter()
             .map(|recovery| application(recovery, now))
             .collect(),
-        last_pull_age_s: status.last_pull.map(|time| now.duration_since(time)),
+        last_pull_age_s: status.last_pull.map(|time| now.duration_since(time).into()),
         store,
     }
 }
@@ -70,14 +70,14 @@ pub fn store_status(report: &Report) -> Option<StoreStatus> {
 }
 
 fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
-    let age = |snapshot: &Snapshot| snapshot.data_time().until(now);
+    let age = |snapshot: &Snapshot| Seconds::from(now.duration_since(snapshot.data_time()));
     let backup = |backup: &internal::BackupStatus| {
         let newest = backup.newest.as_ref();
         let restored = backup.standby.snapshot();
         BackupStatus {
             node: backup.node.clone(),
             snapshot: newest.map(|snapshot| snapshot.id.clone()),
-            time: newest.map(|snapshot| rfc3339(snapshot.time.0)),
+            time: newest.map(|snapshot| rfc3339(snapshot.time)),
             age_s: newest.map(age),
             consistent: newest.map(|snapshot| snapshot.is_consistent),
             standby: backup.standby.size().map(|size| StandbyStatus {
@@ -105,7 +105,7 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
             Protection::Excluded => VolumeState::Excluded,
             Protection::Deleted => VolumeState::Deleted,
         },
-        interval_s: volume.interval.map(|interval| interval.as_secs()),
+        interval_s: volume.interval.map(|interval| interval.into()),
         failover: match volume.failover_delay {
             Some(_) => FailoverMode::Automatic,
             None => FailoverMode::Manual,
@@ -115,7 +115,7 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
         only_on_primary: volume.is_only_on_primary,
         backups: volume.backups.iter().map(backup).collect(),
         diverged: volume.diverged.iter().cloned().collect(),
-        expires: volume.expires.map(|time| rfc3339(time.0)),
+        expires: volume.expires.map(|time| rfc3339(time)),
     }
 }
 
@@ -130,7 +130,7 @@ fn node_local_data(data: &Uncovered) -> Option<NodeLocalData> {
 
 fn application(recovery: &Recovery, now: Timestamp) -> ApplicationStatus {
     let parts: Vec<_> = recovery.parts.iter().map(application_part).collect();
-    let estimate_s = parts.iter().try_fold(0, |max, part| {
+    let estimate_s = parts.iter().try_fold(Seconds(0), |max, part| {
         Some(part.targets.first()?.estimate_s.max(max))
     });
     ApplicationStatus {
@@ -140,8 +140,8 @@ fn application(recovery: &Recovery, now: Timestamp) -> ApplicationStatus {
         parts,
         warnings: recovery.warnings.clone(),
         rehearsal: recovery.rehearsal.clone().map(|last| RehearsalStatus {
-            time: rfc3339(last.time.0),
-            age_s: now.duration_since(last.time),
+            time: rfc3339(last.time),
+            age_s: now.duration_since(last.time).into(),
             node: last.node,
             duration_s: last.seconds,
             passed: last.passed,
@@ -157,7 +157,7 @@ fn application_part(part: &Part) -> ApplicationPart {
         .flatten()
         .map(|(node, time)| RecoveryTarget {
             node: node.clone(),
-            estimate_s: time.as_secs(),
+            estimate_s: time.into(),
         });
     ApplicationPart {
         primary: part.primary.clone(),
@@ -208,7 +208,7 @@ mod tests {
             node: "happy".into(),
             passed: true,
             checked: true,
-            seconds: 250,
+            seconds: Seconds(250),
         };
         let excluded = diagnostic!(
             W_VOLUME_RECOVERY::excluded,

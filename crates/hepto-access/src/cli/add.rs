@@ -26,7 +26,7 @@ use super::gateways;
 use super::session::Session;
 use crate::cli::remote::Remote;
 
-const MAX_LIFETIME_SECONDS: u64 = 10 * 366 * 86_400;
+const MAX_LIFETIME: Duration = Duration::from_hours(10 * 366 * 24);
 
 /// Arguments of `admin add`.
 #[derive(Debug, Args)]
@@ -42,7 +42,7 @@ pub struct AddArgs {
     backups_only: bool,
     /// The time until the access expires
     #[arg(long = "for", value_name = "DURATION", default_value = "1y", value_parser = lifetime)]
-    lifetime: u64,
+    lifetime: Duration,
     /// The administrator's key from `wg pubkey`, so that the private key stays on their computer
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     public_key: Option<[u8; 32]>,
@@ -63,13 +63,13 @@ fn label(text: &str) -> Result<String, &'static str> {
     )
 }
 
-fn lifetime(text: &str) -> anyhow::Result<u64> {
-    let seconds = parse_duration(text)?.as_secs();
+fn lifetime(text: &str) -> anyhow::Result<Duration> {
+    let lifetime = parse_duration(text)?;
     ensure!(
-        (1..=MAX_LIFETIME_SECONDS).contains(&seconds),
+        (1..=MAX_LIFETIME.as_secs()).contains(&lifetime.as_secs()),
         "use 1s to 10y"
     );
-    Ok(seconds)
+    Ok(lifetime)
 }
 
 fn public_key(text: &str) -> Result<[u8; 32], &'static str> {
@@ -136,7 +136,7 @@ fn create(args: &AddArgs) -> anyhow::Result<String> {
     let mut secret = [0; 32];
     SystemRandom.fill_bytes(&mut secret);
     let token = format!("hepto-admin-{}", hex::encode(secret));
-    let now = Timestamp::now().0;
+    let now = Timestamp::now();
     let grant = Grant {
         id: SystemRandom.next_u64(),
         name: args.name.clone(),

@@ -49,7 +49,7 @@ impl EventLoop<'_> {
                 Role::Agent
             },
             pid: std::process::id(),
-            uptime_s: self.started.elapsed().as_secs(),
+            uptime_s: self.started.elapsed().into(),
             on_probation: self.process.manager.is_on_probation(),
             ready,
             starting: !ready && !is_blocked,
@@ -172,7 +172,7 @@ impl EventLoop<'_> {
         let status = |member: &core::Member| {
             let peer = tunnel.get(&member.public_key);
             let [rx_bits_s, tx_bits_s] = self.rates.get(&member.public_key);
-            let measured = peer.filter(|_| member.live);
+            let measured = if member.live { peer } else { None };
             PeerStatus {
                 name: member.name.to_string(),
                 addresses: member.addresses.clone(),
@@ -182,7 +182,7 @@ impl EventLoop<'_> {
                 endpoints: member.endpoints.iter().map(|it| it.address).collect(),
                 handshake_age_s: peer
                     .and_then(|peer| peer.handshake_age)
-                    .map(|age| age.as_secs()),
+                    .map(|age| age.into()),
                 session: member.live,
                 rtt_ms: measured
                     .and_then(|peer| peer.round_trip)

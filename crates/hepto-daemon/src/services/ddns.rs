@@ -154,7 +154,7 @@ impl Ddns {
             provider: self.config.settings.provider.name().to_owned(),
             up_to_date: self.name.is_current(now),
             addresses: updaters.iter().flat_map(Updater::addresses).collect(),
-            update_age_s: updated_at.map(|at| now.saturating_sub(at)),
+            update_age_s: updated_at.map(|at| now.duration_since(at).into()),
         }
     }
 

@@ -42,7 +42,7 @@ impl Workload {
         let observed = observed.unwrap_or_default();
         Some(K3sStatus {
             state: self.state()?,
-            since_s: since.as_secs(),
+            since_s: since.into(),
             pid,
             restarts: self.lifecycle.restarts(),
             ready: self.lifecycle.state() == State::Ready,

@@ -31,7 +31,7 @@ use crate::requests::MembershipState;
 use crate::{operator, replaced_key_check};
 
 /// 2025-01-01, which is before the first release. An earlier time means that the clock is not set.
-const EARLIEST_PLAUSIBLE_TIME: u64 = 1_735_689_600;
+const EARLIEST_PLAUSIBLE_TIME: Timestamp = Timestamp(1_735_689_600);
 
 /// The arguments of `invite`.
 #[derive(Debug, Args)]
@@ -128,7 +128,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
     }
     eprintln!(
         "Run this on the new machine, as root, with hepto-node installed. It works once, for {}, and whoever uses it first joins. On a shared machine, or if the command is wrapped, run hepto-node join alone and paste the token at its prompt:",
-        duration(args.limit.as_secs())
+        duration(args.limit)
     );
     print(format!("hepto-node join {text}\n").as_bytes())?;
     for warning in reachability::warnings(&token, &config, &status) {
@@ -139,7 +139,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
 
 /// The end of an invitation. Other members compare it with their own clocks.
 fn expiry(now: Timestamp, validity: Duration) -> Result<Timestamp, Diagnostic> {
-    if now.0 < EARLIEST_PLAUSIBLE_TIME {
+    if now < EARLIEST_PLAUSIBLE_TIME {
         return Err(diagnostic!(E_INVITE_CLOCK, time = now));
     }
     // A statement stores whole minutes, and would round down.
@@ -163,7 +163,7 @@ fn list(membership: &MembershipState) -> String {
     }
     let now = Timestamp::now();
     let rows = invited.iter().map(|node| {
-        let left = duration(now.until(node.until));
+        let left = duration(node.until.duration_since(now));
         [node.name.clone(), format!("{left} more")]
     });
     table(&["node", "holds for"], rows)

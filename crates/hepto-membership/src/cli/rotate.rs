@@ -59,7 +59,7 @@ fn decide(
         return Err(hepto_control::unsupported_request());
     }
     let cluster = &list.cluster;
-    let time = duration(grace.as_secs());
+    let time = duration(grace);
     let mut consequences = format!(
         "{cluster} gets a new overlay key. These nodes receive it; revoke a stolen or unknown \
          one FIRST: {}.\nPods and connections are not interrupted.\nMasters restart k3s, one \

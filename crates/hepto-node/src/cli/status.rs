@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use hepto_base::Seconds;
 use hepto_control::Client;
 use hepto_control::node_selection::{self, Target, request_with_retry};
 use hepto_control::terminal::{ReportArgs, print, print_report};
@@ -128,14 +129,14 @@ fn redraw(text: &str) -> String {
 /// in messages.
 fn stable_fields(mut status: Status) -> anyhow::Result<String> {
     let strip_digits = |text: &mut String| text.retain(|c| !c.is_ascii_digit());
-    status.uptime_s = 0;
+    status.uptime_s = Seconds(0);
     status.mesh.refused.clear();
     let unreached = status.mesh.unreached.iter_mut();
-    unreached.for_each(|node| node.for_s = 0);
+    unreached.for_each(|node| node.for_s = Seconds(0));
     status.limits = LimitsStatus::default();
     status.history.clear();
     if let Some(k3s) = &mut status.k3s {
-        k3s.since_s = 0;
+        k3s.since_s = Seconds(0);
         k3s.download = None;
         k3s.detail.iter_mut().for_each(strip_digits);
     }
@@ -201,16 +202,16 @@ mod tests {
     fn watch_ignores_timers_and_counters() {
         let later = || {
             let mut status = sample();
-            status.uptime_s += 1;
+            status.uptime_s.0 += 1;
             status.limits.memory_bytes.used = Some(1 << 30);
             status.limits.cpu_used_us = Some(1);
-            status.mesh.unreached[0].for_s += 1;
+            status.mesh.unreached[0].for_s.0 += 1;
             let snapshot = status
                 .master_snapshot
                 .as_mut()
                 .expect("sample has snapshots");
-            snapshot.age_s = Some(7_301);
-            snapshot.next_in_s = Some(14_299);
+            snapshot.age_s = Some(Seconds(7_301));
+            snapshot.next_in_s = Some(Seconds(14_299));
             status
         };
         let stable = |status: Status| stable_fields(status).expect("JSON");

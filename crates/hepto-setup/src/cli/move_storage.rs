@@ -299,7 +299,7 @@ impl Move {
         steps::start_and_wait(&config)?;
         let mut text = String::new();
         if let Some(time) = stopped_at {
-            text += &format!("The restart took {}.\n", duration(time.elapsed().as_secs()));
+            text += &format!("The restart took {}.\n", duration(time.elapsed()));
         }
         text += "If a tool such as Ansible generates the config, set the new storage there too.\n";
         for copy in relocation::copies(&destination) {

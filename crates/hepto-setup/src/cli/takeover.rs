@@ -354,7 +354,7 @@ fn restored_master(
     ensure!(
         is_current
             && earlier
-                .is_some_and(|earlier| wanted.is_none_or(|time| time.0 == earlier.snapshot_time)),
+                .is_some_and(|earlier| wanted.is_none_or(|time| time == earlier.snapshot_time)),
         local_master(&config)
     );
     Ok(Some(config))
@@ -473,7 +473,7 @@ impl Takeover {
         if !self.is_proved {
             text += "This machine has no key to verify that the master created it.\n";
         }
-        let time = rfc3339(contents.metadata.created_at.0);
+        let time = rfc3339(contents.metadata.created_at);
         text += &format!(
             "\nThe plan:\n  - Restore {master}, the master of {cluster}, as it was at {time}.\n"
         );

@@ -13,6 +13,8 @@ mod peer;
 mod shaping;
 mod volume;
 
+use hepto_base::Seconds;
+
 use super::text::{Family, Kind};
 use crate::report::{PeerStatus, Status};
 
@@ -91,6 +93,11 @@ fn unlabelled(value: Option<f64>) -> Vec<Sample> {
 /// Converts a boolean to 1 or 0.
 fn from_bool(value: bool) -> f64 {
     f64::from(u8::from(value))
+}
+
+/// Converts a duration.
+fn from_seconds(time: Seconds) -> f64 {
+    from_count(time.0)
 }
 
 /// Converts a count. Exact up to 2^53, like every Prometheus value.

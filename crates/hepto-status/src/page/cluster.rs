@@ -5,6 +5,7 @@ mod map;
 
 use std::collections::BTreeSet;
 
+use hepto_base::Seconds;
 use hepto_cluster_status::{ClusterStatus, Group, Home, Node, NodeState};
 
 use super::document::{Document, collapsed, section};
@@ -133,7 +134,7 @@ impl Page<'_> {
 
     fn node(&self, node: &Node) -> Markup {
         let strings = self.language.strings();
-        let duration = |age| self.language.duration(age);
+        let duration = |age: Seconds| self.language.duration(age);
         let last = match &node.summary {
             None => strings.state_unreported,
             Some(summary) if summary.paused => strings.was_paused,

@@ -1,5 +1,7 @@
 //! The history section: the last 24 hours as a timeline and as a list of incidents.
 
+use std::time::Duration;
+
 use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
 use crate::report::{QUARTER, QUARTERS, SpanState, SpanStatus};
@@ -31,7 +33,7 @@ pub fn history(spans: &[SpanStatus], language: Language) -> Markup {
 /// Renders the timeline. Incidents are taller than healthy spans, so it is readable without colour
 /// vision.
 fn timeline(spans: &[SpanStatus]) -> Markup {
-    let quarters = |span: &SpanStatus| span.for_s / QUARTER;
+    let quarters = |span: &SpanStatus| span.for_s.0 / QUARTER.as_secs();
     let known: u64 = spans.iter().map(quarters).sum();
     let mut from = QUARTERS_PER_DAY.saturating_sub(known);
     let part = |span: &SpanStatus| {
@@ -67,12 +69,12 @@ fn timeline(spans: &[SpanStatus]) -> Markup {
 /// Describes the incidents, latest first.
 fn incidents(spans: &[SpanStatus], language: Language) -> Vec<String> {
     let strings = language.strings();
-    let known: u64 = spans.iter().map(|span| span.for_s).sum();
-    let mut ago = 0;
+    let known: Duration = spans.iter().map(|span| span.for_s.duration()).sum();
+    let mut ago = Duration::ZERO;
     let mut lines = Vec::new();
     for span in spans.iter().rev() {
         let until = ago;
-        ago += span.for_s;
+        ago += span.for_s.duration();
         let label = match span.state {
             SpanState::Healthy => continue,
             SpanState::Off => strings.was_off,
@@ -82,7 +84,7 @@ fn incidents(spans: &[SpanStatus], language: Language) -> Vec<String> {
         };
         let lasted = language.duration(span.for_s);
         lines.push(match until {
-            0 => fill(strings.lasts, &[&label, &lasted]),
+            Duration::ZERO => fill(strings.lasts, &[&label, &lasted]),
             _ => fill(
                 strings.lasted,
                 &[&label, &lasted, &language.duration(until)],
@@ -91,7 +93,7 @@ fn incidents(spans: &[SpanStatus], language: Language) -> Vec<String> {
     }
     lines.truncate(MAX_INCIDENTS);
     if lines.is_empty() {
-        lines.push(match known >= QUARTERS_PER_DAY * QUARTER {
+        lines.push(match known >= Duration::from_hours(24) {
             true => strings.always_healthy.to_owned(),
             false => fill(strings.healthy_for, &[&language.duration(known)]),
         });

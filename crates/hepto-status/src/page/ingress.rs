@@ -14,10 +14,10 @@ pub fn ingress(status: &IngressStatus, language: Language) -> Markup {
         let cells = [tag("th", &[("scope", "row")], header), tag("td", &[], cell)];
         tag("tr", &[], cells)
     };
-    let families = status.families().map(|(family, reachability)| {
+    let families = status.families().map(|(family, result)| {
         (
             fill(strings.visitors, &[&family]),
-            reachability(reachability, language),
+            reachability(result, language),
         )
     });
     let names = status

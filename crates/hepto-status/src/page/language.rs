@@ -1,8 +1,8 @@
 //! Language negotiation, and localized formatting of numbers and durations.
 
 use std::fmt;
-use std::time::Duration;
 
+use hepto_base::Seconds;
 use hepto_diagnostic::duration;
 
 use super::strings::{ENGLISH, FRENCH, Strings};
@@ -72,8 +72,8 @@ impl Language {
     }
 
     /// Formats a duration in its largest non-zero unit: `3 minutes`, `1 day`.
-    pub fn duration(self, seconds: u64) -> String {
-        let value = Duration::from_secs(seconds);
+    pub fn duration(self, time: impl Into<Seconds>) -> String {
+        let value = time.into().duration();
         match self {
             Language::English => duration::english(value),
             Language::French => duration::french(value),
@@ -162,7 +162,7 @@ mod tests {
         let render = |language: Language| {
             let parts = [
                 language.bytes(3 << 30),
-                language.duration(400_000),
+                language.duration(Seconds(400_000)),
                 language.thousandths(1500),
                 language.thousandths(2000),
             ];

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use hepto_base::Seconds;
 use hepto_cluster_status::testing::{self, node};
 use hepto_cluster_status::{ClusterStatus, NodeState};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, text};
@@ -21,7 +22,7 @@ fn minutes(count: u64) -> Duration {
 pub(super) fn spans(spans: &[(SpanState, u64)]) -> Vec<SpanStatus> {
     let span = |&(state, quarters): &(SpanState, u64)| SpanStatus {
         state,
-        for_s: quarters * 900,
+        for_s: Seconds(quarters * 900),
     };
     spans.iter().map(span).collect()
 }
@@ -58,7 +59,7 @@ fn healthy(names: &[&str]) -> (Status, Vec<PeerStatus>) {
     let (peers, unreached) = sample_peers(names);
     let mut status = sample();
     status.ready = true;
-    status.uptime_s = 12 * 86_400;
+    status.uptime_s = Seconds(12 * 86_400);
     status.mesh.members = peers.len() + 1;
     status.mesh.reachable = peers.len();
     status.limits.memory_bytes.used = Some(1_900 << 20);
@@ -162,7 +163,7 @@ fn samples() -> Vec<Sample> {
                 peers.clear();
                 status.ready = false;
                 status.starting = true;
-                status.uptime_s = 40;
+                status.uptime_s = Seconds(40);
                 status.mesh.members = 1;
                 status.mesh.reachable = 1;
                 status.history.clear();
@@ -280,8 +281,8 @@ fn cluster_samples() -> Vec<(&'static str, ClusterStatus)> {
         let more = (4..=count).map(|number| node(&format!("{prefix}-{number:02}")));
         let mut all = [testing::nodes(), more.collect()].concat();
         all[0].state = NodeState::Offline;
-        all[0].offline_s = Some(1500);
-        all[0].summary_age_s = Some(1600);
+        all[0].offline_s = Some(Seconds(1500));
+        all[0].summary_age_s = Some(Seconds(1600));
         let late = diagnostic!(
             W_VOLUME_LATE::none,
             node = "happy",
@@ -301,7 +302,7 @@ fn cluster_samples() -> Vec<(&'static str, ClusterStatus)> {
         all[4].state = NodeState::OlderRelease;
         all[4].summary = None;
         let site = &mut testing::inventory(&mut all).sites[1];
-        site.down_s = Some(90);
+        site.down_s = Some(Seconds(90));
         site.certificate = Some("expiring".into());
         all
     };

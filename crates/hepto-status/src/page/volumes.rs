@@ -1,5 +1,7 @@
 //! The volume section: each volume's last backup, and the space used for other nodes' backups.
 
+use hepto_base::Seconds;
+
 use super::document::summarized_table;
 use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
@@ -31,7 +33,8 @@ fn row(volume: &VolumeStatus, language: Language) -> Markup {
         volume.name.as_str().into(),
         tag("small", &[], format!(" {primary}")),
     ];
-    let copy = |(node, age)| fill(strings.backup_age, &[&language.duration(age), &node]);
+    let copy =
+        |(node, age): (&str, Seconds)| fill(strings.backup_age, &[&language.duration(age), &node]);
     let former = volume
         .former_backup_age_s()
         .map(|age| (strings.former_backup_node, age));

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use hepto_base::Seconds;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ pub struct DdnsStatus {
     /// The published addresses. Behind NAT, the IPv4 address may appear only after a DNS lookup.
     pub addresses: Vec<IpAddr>,
     /// Seconds since the last successful update; `null` before the first.
-    pub update_age_s: Option<u64>,
+    pub update_age_s: Option<Seconds>,
 }
 
 impl DdnsStatus {

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::time::{Duration, UNIX_EPOCH};
 
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Text, text};
 
 /// Joins the items with commas.
@@ -19,15 +20,15 @@ pub fn join_texts(items: impl IntoIterator<Item = Text>) -> Option<Text> {
 }
 
 /// `3 s`, `2 min`, `5 h` or `4 d`: the largest unit that is not zero.
-pub fn duration(seconds: u64) -> String {
-    hepto_diagnostic::duration::short(Duration::from_secs(seconds))
+pub fn duration(time: impl Into<Seconds>) -> String {
+    hepto_diagnostic::duration::short(time.into().duration())
 }
 
-/// Formats seconds since the Unix epoch as `2026-12-25T18:00:00Z`.
-pub fn rfc3339(seconds: u64) -> String {
+/// Formats a time as `2026-12-25T18:00:00Z`.
+pub fn rfc3339(time: Timestamp) -> String {
     // The end of the year 9999, after which formatting fails. The value may come from a peer.
     const MAX_SECONDS: u64 = 253_402_300_799;
-    let time = UNIX_EPOCH + Duration::from_secs(seconds.min(MAX_SECONDS));
+    let time = UNIX_EPOCH + Duration::from_secs(time.0.min(MAX_SECONDS));
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
@@ -68,12 +69,7 @@ mod tests {
             ["0 B", "1023 B", "1.0 KiB", "3.0 GiB"]
         );
         assert_eq!(
-            [
-                duration(59),
-                duration(60),
-                duration(7_200),
-                duration(200_000)
-            ],
+            [59, 60, 7_200, 200_000].map(Seconds).map(duration),
             ["59 s", "1 min", "2 h", "2 d"]
         );
     }

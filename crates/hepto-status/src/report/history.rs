@@ -1,10 +1,13 @@
 //! The node's state over the last 24 hours.
 
+use std::time::Duration;
+
+use hepto_base::Seconds;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Resolution of the history in seconds: a quarter hour.
-pub const QUARTER: u64 = 900;
+/// The resolution of the history.
+pub const QUARTER: Duration = Duration::from_mins(15);
 /// Quarter hours in a day.
 pub const QUARTERS: usize = 96;
 
@@ -14,7 +17,7 @@ pub struct SpanStatus {
     /// The state. If a quarter hour had several, the worst counts.
     pub state: SpanState,
     /// Duration in seconds.
-    pub for_s: u64,
+    pub for_s: Seconds,
 }
 
 /// The state of a node, in order of increasing severity.

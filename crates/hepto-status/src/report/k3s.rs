@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_k3s::certificate_expiry::{self, Expiry};
 use hepto_k3s::datastore_size::DatastoreSize;
 use schemars::JsonSchema;
@@ -17,7 +17,7 @@ pub struct K3sStatus {
     /// The lifecycle state, in lower case.
     pub state: String,
     /// Seconds in that state.
-    pub since_s: u64,
+    pub since_s: Seconds,
     /// Its PID on the host.
     pub pid: Option<i32>,
     /// Number of restarts.
@@ -89,12 +89,13 @@ pub struct CertificateStatus {
     /// Its path on the host.
     pub file: String,
     /// Expiry time, in seconds since the Unix epoch.
-    pub expires: u64,
+    #[schemars(with = "u64")]
+    pub expires: Timestamp,
 }
 
 impl CertificateStatus {
     fn date(&self) -> String {
-        certificate_expiry::date(UNIX_EPOCH + Duration::from_secs(self.expires))
+        certificate_expiry::date(UNIX_EPOCH + Duration::from_secs(self.expires.0))
     }
 }
 
@@ -102,7 +103,7 @@ impl From<Expiry> for CertificateStatus {
     fn from(expiry: Expiry) -> Self {
         CertificateStatus {
             file: expiry.file.display().to_string(),
-            expires: Timestamp::from(expiry.not_after).0,
+            expires: Timestamp::from(expiry.not_after),
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_base::table;
+use hepto_base::{Seconds, Timestamp};
 use hepto_config::Masters;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::core::{self, Conflict, Holder, Report};
@@ -50,7 +50,7 @@ pub struct ListedNode {
     #[schemars(with = "String")]
     pub state: MemberState,
     /// Seconds since its last session, or since it became known; absent while it is reachable.
-    pub unreached_s: Option<u64>,
+    pub unreached_s: Option<Seconds>,
 }
 
 /// See [`ListedNode::state`].
@@ -97,7 +97,7 @@ pub struct Applicant {
     /// Source address of the request.
     pub address: IpAddr,
     /// Seconds since its last request.
-    pub ago_s: u64,
+    pub ago_s: Seconds,
     /// Whether this is a revoked machine that still tries to connect.
     #[serde(default)]
     #[schemars(skip_serializing_if = "std::ops::Not::not")]
@@ -125,10 +125,7 @@ impl NodeList {
                 (false, true) => MemberState::Unmet,
                 (false, false) => MemberState::Unreached,
             },
-            unreached_s: member
-                .unreachable
-                .as_ref()
-                .map(|outage| outage.time.as_secs()),
+            unreached_s: member.unreachable.as_ref().map(|outage| outage.time.into()),
         };
         // An accepted machine can connect at any time, so it is listed before it has.
         let is_absent = |name: &NodeName| {
@@ -199,7 +196,7 @@ impl NodeList {
             .map(|node| row(&node.name, &node.identity, "revoked".into()));
         let now = Timestamp::now();
         let invited = self.invited.iter().map(|node| {
-            let remaining = duration(now.until(node.until));
+            let remaining = duration(node.until.duration_since(now));
             row(&node.name, "-", format!("invited, expires in {remaining}"))
         });
         let applicants = self.applicants.iter().map(|node| {
@@ -273,7 +270,7 @@ impl Applicant {
             name: applicant.name.to_string(),
             identity: fingerprint(&applicant.identity),
             address: applicant.from,
-            ago_s: applicant.ago.as_secs(),
+            ago_s: applicant.ago.into(),
             revoked: revocations.any(|revocation| {
                 revocation.is_in_force && revocation.identity == applicant.identity
             }),

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use derive_more::Display;
-use hepto_base::table;
+use hepto_base::{Seconds, table};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ pub struct PeerStatus {
     pub endpoints: Vec<SocketAddr>,
     /// Seconds since the last handshake, also after its session has ended; `null` if there was none
     /// since the last start or reload.
-    pub handshake_age_s: Option<u64>,
+    pub handshake_age_s: Option<Seconds>,
     /// Whether there is a live session.
     pub session: bool,
     /// Smoothed RTT of a small echo through the tunnel, in milliseconds; `null` before the first

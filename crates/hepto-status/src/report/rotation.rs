@@ -1,5 +1,6 @@
 //! The key rotation section of the status report.
 
+use hepto_base::Seconds;
 use hepto_base::name::NodeName;
 use hepto_mesh::core::Rotation;
 use schemars::JsonSchema;
@@ -11,7 +12,7 @@ use super::format::{duration, join};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RotationStatus {
     /// Seconds until the previous key expires.
-    pub left_s: u64,
+    pub left_s: Seconds,
     /// Nodes that do not have the new key yet.
     pub lacking: Vec<String>,
     /// Those of them whose hepto-node is too old to receive it.
@@ -22,7 +23,7 @@ impl From<&Rotation> for RotationStatus {
     fn from(rotation: &Rotation) -> Self {
         let names = |names: &[NodeName]| names.iter().map(ToString::to_string).collect();
         RotationStatus {
-            left_s: rotation.remaining.as_secs(),
+            left_s: rotation.remaining.into(),
             lacking: names(&rotation.lacking),
             outdated: names(&rotation.outdated),
         }
@@ -67,7 +68,7 @@ mod tests {
         let text = |lacking: &[&str], outdated: &[&str]| {
             let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
             let status = RotationStatus {
-                left_s: 3 * 24 * 3600,
+                left_s: Seconds(3 * 24 * 3600),
                 lacking: names(lacking),
                 outdated: names(outdated),
             };

@@ -1,8 +1,6 @@
 //! Sample reports, for the tests of this crate and of others.
 
-use std::time::Duration;
-
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::diagnostic;
 use hepto_mesh::core::Conflict;
 
@@ -19,7 +17,7 @@ pub fn sample() -> Status {
         node: "grumpy".into(),
         role: Role::Master,
         pid: 1234,
-        uptime_s: 7_260,
+        uptime_s: Seconds(7_260),
         on_probation: false,
         ready: false,
         starting: false,
@@ -81,7 +79,7 @@ pub fn sample() -> Status {
                     .into(),
             }],
             rotation: Some(RotationStatus {
-                left_s: 2_500_000,
+                left_s: Seconds(2_500_000),
                 lacking: vec!["dopey".into()],
                 outdated: Vec::new(),
             }),
@@ -94,7 +92,7 @@ pub fn sample() -> Status {
         },
         k3s: Some(K3sStatus {
             state: "ready".into(),
-            since_s: 7_000,
+            since_s: Seconds(7_000),
             pid: Some(1300),
             restarts: 0,
             ready: true,
@@ -103,11 +101,11 @@ pub fn sample() -> Status {
             download: None,
             certificate: Some(CertificateStatus {
                 file: "/srv/grumpy/rancher/agent/client-kubelet.crt".into(),
-                expires: 1_827_075_620,
+                expires: Timestamp(1_827_075_620),
             }),
             ca_certificate: Some(CertificateStatus {
                 file: "/srv/grumpy/rancher/server/tls/client-ca.crt".into(),
-                expires: 2_110_899_620,
+                expires: Timestamp(2_110_899_620),
             }),
             datastore: Some(DatastoreStatus {
                 bytes: 24 << 20,
@@ -145,14 +143,14 @@ pub fn sample() -> Status {
         master_snapshot: Some(MasterSnapshotStatus {
             interim: None,
             last: Some("grumpy-20261124T170020Z.age".into()),
-            age_s: Some(7_300),
+            age_s: Some(Seconds(7_300)),
             size: Some(34_000_000),
             kept: 3,
             bytes: 99_000_000,
             wanted: 2,
-            every_s: Some(21_600),
+            every_s: Some(Seconds(21_600)),
             on: vec!["dopey".into(), "sleepy".into()],
-            next_in_s: Some(14_300),
+            next_in_s: Some(Seconds(14_300)),
             doing: None,
             rejected_connections: 0,
         }),
@@ -170,10 +168,10 @@ pub fn sample() -> Status {
 }
 
 /// Returns a node that has been unreachable for this long.
-pub fn unreachable(name: &str, for_s: u64, reason: Cause) -> UnreachableStatus {
+pub fn unreachable(name: &str, seconds: u64, reason: Cause) -> UnreachableStatus {
     UnreachableStatus {
         name: name.into(),
-        for_s,
+        for_s: Seconds(seconds),
         reason,
         relay_off: None,
     }
@@ -194,7 +192,7 @@ pub fn peer() -> PeerStatus {
         endpoint: Some("192.0.2.7:51820".parse().expect("an endpoint")),
         relay: None,
         endpoints: Vec::new(),
-        handshake_age_s: Some(70),
+        handshake_age_s: Some(Seconds(70)),
         session: true,
         rtt_ms: Some(12.345),
         loss_percent: Some(3.3),
@@ -223,8 +221,8 @@ pub fn node_list() -> NodeList {
         nodes: vec![
             node("grumpy", true, MemberState::ThisNode, None),
             node("doc", false, MemberState::Reached, None),
-            node("sleepy", false, MemberState::Unreached, Some(7200)),
-            node("dopey", false, MemberState::Unmet, Some(1)),
+            node("sleepy", false, MemberState::Unreached, Some(Seconds(7200))),
+            node("dopey", false, MemberState::Unmet, Some(Seconds(1))),
         ],
         revoked: vec![RevokedNode {
             name: "happy".into(),
@@ -244,7 +242,7 @@ pub fn node_list() -> NodeList {
             name: "happy".into(),
             identity: "o5xw63lponqxa3djmnqw4y3foj2gc3tu".into(),
             address: "203.0.113.7".parse().expect("an address"),
-            ago_s: 12,
+            ago_s: Seconds(12),
             revoked: true,
         }],
     }
@@ -282,13 +280,13 @@ pub fn volume(name: &str, state: VolumeState, ages: &[Option<u64>]) -> VolumeSta
     let backup = |(node, age): (&str, &Option<u64>)| BackupStatus {
         node: node.into(),
         snapshot: age.map(|_| "5e".repeat(32)),
-        time: age.map(|age| rfc3339(1_800_000_000 - age)),
-        age_s: *age,
+        time: age.map(|age| rfc3339(Timestamp(1_800_000_000 - age))),
+        age_s: age.map(Seconds),
         consistent: age.map(|_| true),
         progress: None,
         standby: None,
     };
-    let last_backup_age_s = ages.iter().flatten().min().copied();
+    let last_backup_age_s = ages.iter().flatten().min().copied().map(Seconds);
     VolumeStatus {
         name: name.into(),
         id: hex::encode(name),
@@ -296,7 +294,7 @@ pub fn volume(name: &str, state: VolumeState, ages: &[Option<u64>]) -> VolumeSta
         epoch: 1,
         size: last_backup_age_s.map(|_| 12 << 30),
         state,
-        interval_s: Some(900),
+        interval_s: Some(Seconds(900)),
         failover: FailoverMode::Manual,
         last_backup_age_s,
         backups_unknown: false,
@@ -324,7 +322,7 @@ fn applications() -> Vec<ApplicationStatus> {
     let targets = [("happy", 290), ("bashful", 9_000), ("doc", 9_000)];
     let targets = targets.map(|(node, seconds)| RecoveryTarget {
         node: node.into(),
-        estimate_s: seconds,
+        estimate_s: Seconds(seconds),
     });
     let excluded = diagnostic!(
         W_VOLUME_RECOVERY::excluded,
@@ -335,14 +333,14 @@ fn applications() -> Vec<ApplicationStatus> {
     let blog = ApplicationStatus {
         namespace: "blog".into(),
         recoverable: true,
-        estimate_s: Some(290),
+        estimate_s: Some(Seconds(290)),
         parts: vec![part("blog/data", targets.to_vec(), None)],
         warnings: vec![excluded],
         rehearsal: Some(RehearsalStatus {
-            time: rfc3339(1_799_700_000),
-            age_s: 300_000,
+            time: rfc3339(Timestamp(1_799_700_000)),
+            age_s: Seconds(300_000),
             node: "happy".into(),
-            duration_s: 250,
+            duration_s: Seconds(250),
             passed: true,
             checked: true,
         }),

@@ -1,5 +1,6 @@
 //! Unreachable nodes: duration, cause and fix.
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, text};
 use hepto_mesh::core::{AnchorReport, AnchorState, Member, Report, UnreachableReason};
 use hepto_net::egress::UdpEgress;
@@ -26,7 +27,7 @@ pub struct UnreachableStatus {
     /// Its name.
     pub name: String,
     /// Seconds since its last session, or since it became known.
-    pub for_s: u64,
+    pub for_s: Seconds,
     /// `asked`: connecting for less than a minute. `offline`: this node has no uplink. `alone`: no
     /// other node is reachable either. `no-session`: it responds, but no session is established.
     /// `no-common-family`: one node has only IPv4 and the other only IPv6. `closed`: other nodes
@@ -75,7 +76,7 @@ impl UnreachableStatus {
         };
         Some(UnreachableStatus {
             name: member.name.to_string(),
-            for_s: unreachable.time.as_secs(),
+            for_s: unreachable.time.into(),
             reason,
             relay_off: unreachable.refused_by.as_ref().map(ToString::to_string),
         })

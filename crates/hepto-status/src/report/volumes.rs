@@ -2,6 +2,7 @@
 
 mod application;
 
+use hepto_base::Seconds;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +36,7 @@ pub struct VolumesStatus {
     pub applications: Vec<ApplicationStatus>,
     /// The age in seconds of the last complete `volume pull`, if any. Only masters report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_pull_age_s: Option<u64>,
+    pub last_pull_age_s: Option<Seconds>,
     /// This node as a backup node; `null` if it offers no space and stores no backups.
     pub store: Option<StoreStatus>,
 }
@@ -56,11 +57,11 @@ pub struct VolumeStatus {
     /// How well the volume is protected.
     pub state: VolumeState,
     /// The backup interval in seconds; `null` if the volume is excluded.
-    pub interval_s: Option<u64>,
+    pub interval_s: Option<Seconds>,
     /// Who starts a failover.
     pub failover: FailoverMode,
     /// The age in seconds of the newest good backup on any backup node; `null` if there is none.
-    pub last_backup_age_s: Option<u64>,
+    pub last_backup_age_s: Option<Seconds>,
     /// Present and `true` if the volume has backups, but none is known on another node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_on_primary: bool,
@@ -113,7 +114,7 @@ pub struct BackupStatus {
     /// The time of arrival by the backup node's clock, in RFC 3339 format.
     pub time: Option<String>,
     /// The seconds since its data was captured.
-    pub age_s: Option<u64>,
+    pub age_s: Option<Seconds>,
     /// Whether it is crash-consistent; `false` if it was copied while pods were writing.
     pub consistent: Option<bool>,
     /// The progress of the first backup to this node, or of the upload of a large import; `null` unless that is running.
@@ -131,7 +132,7 @@ pub struct StandbyStatus {
     /// The restic snapshot ID of its contents; `null` while it is being created.
     pub snapshot: Option<String>,
     /// The age in seconds of that snapshot.
-    pub age_s: Option<u64>,
+    pub age_s: Option<Seconds>,
 }
 
 /// The progress of a first backup. Up to 1 GiB, it counts all of the namespace's volumes on the primary.
@@ -143,7 +144,7 @@ pub struct BackupProgress {
     pub total: u64,
     /// The estimated remaining time in seconds, from the rate of the last one to two hours; `null`
     /// for a small backup, in the first minute, and while it is interrupted.
-    pub remaining_s: Option<u64>,
+    pub remaining_s: Option<Seconds>,
 }
 
 /// An operation in progress.
@@ -198,13 +199,13 @@ impl VolumeStatus {
     }
 
     /// The backup nodes that have a backup, each with its age in seconds.
-    pub fn copies(&self) -> impl Iterator<Item = (&str, u64)> {
+    pub fn copies(&self) -> impl Iterator<Item = (&str, Seconds)> {
         let backups = self.backups.iter();
         backups.filter_map(|backup| Some((backup.node.as_str(), backup.age_s?)))
     }
 
     /// The [copies](Self::copies) that outlast the loss of the primary.
-    pub fn remote_copies(&self) -> impl Iterator<Item = (&str, u64)> {
+    pub fn remote_copies(&self) -> impl Iterator<Item = (&str, Seconds)> {
         self.copies().filter(|(node, _)| *node != self.primary)
     }
 
@@ -214,7 +215,7 @@ impl VolumeStatus {
     }
 
     /// The age in seconds of the last backup, if only a former backup node has one.
-    pub fn former_backup_age_s(&self) -> Option<u64> {
+    pub fn former_backup_age_s(&self) -> Option<Seconds> {
         if self.copies().next().is_some() {
             return None;
         }

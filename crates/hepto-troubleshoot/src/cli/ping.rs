@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use hepto_base::Seconds;
 use hepto_config::paths::RunDirectory;
 use hepto_control::Client;
 use hepto_control::node_selection::{self, Target};
@@ -52,7 +53,7 @@ pub struct PingReport {
     /// The address family of the endpoint: `ipv4` or `ipv6`.
     pub carried_by: Option<&'static str>,
     /// Seconds since the last handshake.
-    pub handshake_age_s: Option<u64>,
+    pub handshake_age_s: Option<Seconds>,
     /// One entry per overlay address of the peer.
     pub addresses: Vec<AddressStats>,
 }

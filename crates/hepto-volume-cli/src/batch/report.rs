@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Diagnostic, Exit};
 use hepto_status::format::rfc3339;
 use hepto_volume::command::batch::{Action, Item, State};
@@ -23,7 +23,7 @@ pub struct NodeReport {
     /// The command has only shown its plan.
     pub(super) dry_run: bool,
     /// The longest of the applications' estimates.
-    pub(super) estimate_s: Option<u64>,
+    pub(super) estimate_s: Option<Seconds>,
     /// What the command leaves undone, besides the applications' warnings.
     pub(super) warnings: Vec<String>,
     /// In the order in which they start. A namespace may have several entries.
@@ -46,9 +46,9 @@ pub(super) struct ApplicationReport {
     #[serde(skip)]
     pub backup_time: Option<Timestamp>,
     /// The predicted seconds from the confirmation until its pods are Ready.
-    pub estimate_s: Option<u64>,
+    pub estimate_s: Option<Seconds>,
     /// The seconds from the confirmation until its operation ended.
-    pub elapsed_s: Option<u64>,
+    pub elapsed_s: Option<Seconds>,
     /// What the operation gives up or leaves undone.
     pub warnings: Vec<String>,
     /// Why it is skipped or blocked, or has failed.
@@ -79,7 +79,7 @@ impl NodeReport {
         let applications = batch.items.iter().map(|item| ApplicationReport {
             namespace: item.application.clone(),
             volumes: item.volumes.clone(),
-            estimate_s: item.estimate.map(|time| time.as_secs()),
+            estimate_s: item.estimate.map(|time| time.into()),
             warnings: item_warnings(batch, item),
             ..ApplicationReport::default()
         });
@@ -114,7 +114,7 @@ impl NodeReport {
                 State::Failed(error) => (ApplicationState::Failed, Some(error)),
             };
             if state != entry.state && !item.state.is_pending() {
-                entry.elapsed_s = elapsed.map(|time| time.as_secs());
+                entry.elapsed_s = elapsed.map(|time| time.into());
                 let is_move = matches!(batch.request.action, Action::Move { .. });
                 // The leader runs an earlier release, or the move was another command's.
                 if is_move && state == ApplicationState::Done && !batch.can_fail_back(item) {
@@ -125,7 +125,7 @@ impl NodeReport {
             entry.error = error.cloned();
             entry.target.clone_from(&item.target);
             entry.backup_time = item.data_time;
-            entry.data_time = item.data_time.map(|time| rfc3339(time.0));
+            entry.data_time = item.data_time.map(|time| rfc3339(time));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hepto_base::{Timestamp, plain_text, table};
+use hepto_base::{Seconds, Timestamp, plain_text, table};
 use hepto_status::format::{duration, rfc3339};
 use hepto_volume::command::batch::Action;
 
@@ -82,8 +82,8 @@ fn row(action: &Action, entry: &ApplicationReport, now: Timestamp) -> [String; 6
     let loss = match (entry.backup_time, action) {
         (Some(time), _) => format!(
             "writes after {} ({} ago)",
-            rfc3339(time.0),
-            duration(time.until(now))
+            rfc3339(time),
+            duration(now.duration_since(time))
         ),
         (None, Action::Failover { .. }) => "-".into(),
         _ if entry.state != ApplicationState::Planned => "-".into(),
@@ -106,7 +106,7 @@ fn row(action: &Action, entry: &ApplicationReport, now: Timestamp) -> [String; 6
 }
 
 /// Rounds up, by at most a third beyond the first half minute.
-fn estimate(seconds: u64) -> String {
+fn estimate(Seconds(seconds): Seconds) -> String {
     match seconds {
         ..180 => format!("{} s", seconds.next_multiple_of(10)),
         180..10_800 => format!("{} min", seconds.div_ceil(60)),
@@ -202,7 +202,7 @@ mod tests {
         let blog = ApplicationReport {
             namespace: "blog".into(),
             target: Some("happy".into()),
-            estimate_s: Some(112),
+            estimate_s: Some(Seconds(112)),
             backup_time: Some(Timestamp(0)),
             ..ApplicationReport::default()
         };

@@ -74,7 +74,7 @@ impl Takeover {
         }
         let cluster_key = new.files.add_k3s_key().to_owned();
         new.progress.takeover = Some(TakeoverProgress {
-            snapshot_time: contents.metadata.created_at.0,
+            snapshot_time: contents.metadata.created_at,
             dropped_settings: settings.dropped.into_iter().map(str::to_owned).collect(),
             agent_changes: agent_changes.clone(),
             new_identity: new_keys.as_ref().map(|keys| keys.identity.fingerprint()),

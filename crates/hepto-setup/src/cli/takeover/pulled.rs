@@ -65,7 +65,7 @@ pub fn describe(rebuild: &Rebuild) -> String {
             0 => "intact".into(),
             count => format!("WITHOUT {count} damaged file(s) or directories"),
         };
-        text += &format!("      {name}: {state}, as of {}\n", rfc3339(volume.time.0));
+        text += &format!("      {name}: {state}, as of {}\n", rfc3339(volume.time));
     }
     text + "\n"
 }

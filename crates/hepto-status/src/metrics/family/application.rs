@@ -29,7 +29,7 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
         metric(
             "hepto_application_recovery_estimate_seconds",
             "Estimated duration of the application's failover; absent if it is not recoverable.",
-            |application| application.estimate_s,
+            |application| Some(application.estimate_s?.0),
         ),
         metric(
             "hepto_application_recovery_warnings",
@@ -39,7 +39,7 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
         metric(
             "hepto_application_last_rehearsal_age_seconds",
             "Age of the application's last rehearsal; absent if there was none.",
-            |application| Some(application.rehearsal.as_ref()?.age_s),
+            |application| Some(application.rehearsal.as_ref()?.age_s.0),
         ),
         metric(
             "hepto_application_last_rehearsal_passed",

@@ -1,18 +1,18 @@
 //! Metrics of k3s.
 
-use super::{Metric, counter, from_bool, from_count, gauge, gauge_by};
+use super::{Metric, counter, from_bool, from_count, from_seconds, gauge, gauge_by};
 use crate::report::Status;
 
 pub(super) fn collect(status: &Status) -> Vec<Metric> {
     let k3s = status.k3s.as_ref();
-    let state = k3s.map(|k3s| (vec![k3s.state.clone()], from_count(k3s.since_s)));
+    let state = k3s.map(|k3s| (vec![k3s.state.clone()], from_seconds(k3s.since_s)));
     let certificates = k3s
         .into_iter()
         .flat_map(|k3s| [("leaf", &k3s.certificate), ("ca", &k3s.ca_certificate)])
         .filter_map(|(kind, certificate)| {
             Some((
                 vec![kind.to_owned()],
-                from_count(certificate.as_ref()?.expires),
+                from_count(certificate.as_ref()?.expires.0),
             ))
         });
     let datastore = k3s.and_then(|k3s| k3s.datastore);

@@ -1,6 +1,6 @@
 //! Metrics of the master's snapshots.
 
-use super::{Metric, from_count, gauge};
+use super::{Metric, from_count, from_seconds, gauge};
 use crate::report::{Role, Status};
 
 pub(super) fn collect(status: &Status) -> Vec<Metric> {
@@ -16,13 +16,17 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
         gauge(
             "hepto_snapshot_age_seconds",
             "Age of the latest snapshot on this node's disk.",
-            snapshot.and_then(|snapshot| snapshot.age_s).map(from_count),
+            snapshot
+                .and_then(|snapshot| snapshot.age_s)
+                .map(from_seconds),
         ),
         gauge(
             "hepto_snapshot_interval_seconds",
             "On the master: the interval between snapshots; absent if they are only made on \
                  demand.",
-            master.and_then(|snapshot| snapshot.every_s).map(from_count),
+            master
+                .and_then(|snapshot| snapshot.every_s)
+                .map(from_seconds),
         ),
         gauge(
             "hepto_snapshot_kept",

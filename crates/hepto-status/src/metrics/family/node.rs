@@ -1,6 +1,6 @@
 //! Metrics of the node itself.
 
-use super::{Metric, from_bool, from_count, gauge, gauge_by, metric};
+use super::{Metric, from_bool, from_seconds, gauge, gauge_by, metric};
 use crate::metrics::text::Kind;
 use crate::report::{LinkState, Status};
 
@@ -32,7 +32,7 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
         gauge(
             "hepto_node_uptime_seconds",
             "Time since the supervisor started or reloaded.",
-            from_count(status.uptime_s),
+            from_seconds(status.uptime_s),
         ),
         gauge_by(
             "hepto_node_problems",

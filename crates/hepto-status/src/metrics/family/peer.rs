@@ -1,6 +1,6 @@
 //! Per-peer metrics.
 
-use super::{Metric, counter_by, from_bool, from_count, gauge_by};
+use super::{Metric, counter_by, from_bool, from_count, from_seconds, gauge_by};
 use crate::report::{Gossip, PeerStatus};
 
 pub(super) fn collect(peers: &[PeerStatus]) -> Vec<Metric> {
@@ -33,7 +33,7 @@ pub(super) fn collect(peers: &[PeerStatus]) -> Vec<Metric> {
             "hepto_peer_handshake_age_seconds",
             &["peer"],
             "Time since the last handshake; absent before the first.",
-            each(|peer| peer.handshake_age_s.map(from_count)),
+            each(|peer| peer.handshake_age_s.map(from_seconds)),
         ),
         gauge_by(
             "hepto_peer_rtt_seconds",

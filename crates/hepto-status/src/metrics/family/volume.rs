@@ -40,7 +40,7 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
             "hepto_volume_last_backup_age_seconds",
             LABELS,
             "Age of the volume's newest good backup; absent if it has none.",
-            backed_up(|volume| volume.last_backup_age_s),
+            backed_up(|volume| Some(volume.last_backup_age_s?.0)),
         ),
         gauge_by(
             "hepto_volume_backups",
@@ -56,7 +56,7 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
             "hepto_volume_backup_interval_seconds",
             LABELS,
             "Interval between the volume's backups.",
-            backed_up(|volume| volume.interval_s),
+            backed_up(|volume| Some(volume.interval_s?.0)),
         ),
         gauge_by(
             "hepto_volume_size_bytes",

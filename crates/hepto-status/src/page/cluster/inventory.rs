@@ -1,5 +1,6 @@
 //! The tables of applications and sites.
 
+use hepto_base::Seconds;
 use hepto_cluster_status::{Application, ClusterStatus, Site, Volume};
 
 use crate::page::document::{section, summarized_table};
@@ -66,7 +67,7 @@ pub fn highlight(text: String, is_failure: bool) -> Markup {
 fn application(application: &Application, language: Language) -> Markup {
     let strings = language.strings();
     let backups = |volume: &Volume| {
-        let describe = |(node, age): (&String, &u64)| {
+        let describe = |(node, age): (&String, &Seconds)| {
             fill(strings.backup_age, &[&language.duration(*age), node])
         };
         let text = match volume.backups.len() {

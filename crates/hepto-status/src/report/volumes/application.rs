@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use hepto_base::Seconds;
 use hepto_diagnostic::Diagnostic;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ pub struct ApplicationStatus {
     /// Whether every part has a target.
     pub recoverable: bool,
     /// The estimated seconds of the slowest part's failover; `null` if it is not recoverable.
-    pub estimate_s: Option<u64>,
+    pub estimate_s: Option<Seconds>,
     /// Its volumes, grouped by primary.
     pub parts: Vec<ApplicationPart>,
     /// What a recovery would lack or need, such as objects or images.
@@ -78,7 +79,7 @@ pub struct RecoveryTarget {
     /// Its name.
     pub node: String,
     /// The estimated seconds from the start of a failover until the pods run.
-    pub estimate_s: u64,
+    pub estimate_s: Seconds,
 }
 
 /// The result of a rehearsal.
@@ -87,11 +88,11 @@ pub struct RehearsalStatus {
     /// When it ended, in RFC 3339 format.
     pub time: String,
     /// Its age in seconds.
-    pub age_s: u64,
+    pub age_s: Seconds,
     /// The node that ran the copy.
     pub node: String,
     /// The seconds until the pods were Ready, or until it failed.
-    pub duration_s: u64,
+    pub duration_s: Seconds,
     /// Whether it succeeded.
     pub passed: bool,
     /// Whether it ran with `--expect`.
@@ -145,7 +146,7 @@ impl ApplicationPart {
         let targets = self.targets.iter().take(max_targets);
         let targets =
             targets.map(
-                |RecoveryTarget { node, estimate_s }| match estimate_s.div_ceil(60) {
+                |RecoveryTarget { node, estimate_s }| match estimate_s.0.div_ceil(60) {
                     minutes @ ..120 => format!("on {node} in about {minutes} min"),
                     minutes => format!("on {node} in about {} h", minutes.div_ceil(60)),
                 },
