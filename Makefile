@@ -204,6 +204,11 @@ picture: toolchain build ## Regenerate docs/demo.svg (root); it downloads k3s, f
 	@scripts/picture.py docs/demo.svg 'make demo DEMO_ARGS="--k3s download --break"' \
 		target/debug/hepto-node demo --k3s download --break $(DEMO_ARGS)
 
+.PHONY: book
+book: ## Build the manual in both languages and check its links; open target/book/index.html
+	@rm -rf target/book
+	scripts/book.py target/book
+
 page: toolchain ## Check the status page in a browser, and regenerate docs/page.png
 	@scripts/toolchain.sh chromium:chromium chromedriver:chromium-driver >/dev/null
 	@rm -rf target/pages; mkdir -p target/pages

@@ -49,7 +49,10 @@ contents() {
         contains "$list" /usr/share/fish/vendor_completions.d/hepto-node.fish -rw-r--r--
         contains "$list" $doc/third-party.gz -rw-r--r--
         contains "$list" $doc/changelog.gz -rw-r--r--
-        contains "$list" $data/docs/guide/first-cluster.md -rw-r--r--
+        contains "$list" $data/docs/start/install.html -rw-r--r--
+        contains "$list" $data/docs/start/install.md -rw-r--r--
+        contains "$list" $data/docs/searchindex.js -rw-r--r--
+        contains "$list" $data/docs/fr/searchindex.js -rw-r--r--
         contains "$list" $data/docs/reference/schema/status.json -rw-r--r--
         contains "$list" $data/examples/wordpress.yaml -rw-r--r--
         contains "$list" $data/dist/prometheus/hepto.rules.yaml -rw-r--r--
@@ -57,7 +60,7 @@ contents() {
         contains "$list" $doc/dist/prometheus/hepto.rules.yaml -rw-r--r--
     done
     dpkg-deb --extract "$deb" "$view/extracted"
-    scripts/pages.py --check "$view/extracted$data"
+    scripts/book_links.py "$view/extracted$data"
 }
 
 checkers() {

@@ -44,7 +44,7 @@ lay_out() {
     "${program[@]}" completions bash >$root/completions/hepto-node.bash
     "${program[@]}" completions zsh >$root/completions/_hepto-node
     "${program[@]}" completions fish >$root/completions/hepto-node.fish
-    scripts/pages.py $root/pages
+    scripts/book.py $root/pages
     cp CHANGELOG.md $root/doc/changelog
     scripts/notices.py "$target" >$root/doc/third-party
     debian_files

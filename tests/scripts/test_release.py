@@ -52,7 +52,7 @@ done
 STUBS = {
     "scripts/toolchain.sh": 'echo "${HOST_TARGET:-x86_64-unknown-linux-musl}"',
     "scripts/static.sh": 'eval "$DURING_BUILD"; install -D target/program "target/$TARGET/$PROFILE/hepto-node"',
-    "scripts/pages.py": 'mkdir "$1"',
+    "scripts/book.py": 'mkdir "$1"',
     "scripts/notices.py": "",
     "scripts/sbom.py": "",
     "scripts/dist-apt.sh": 'mkdir -p "$1"; cp "$2" "$1"; cd "$1"; touch InRelease Packages hepto-node.gpg',

@@ -16,8 +16,10 @@ pub fn links(markdown: &str) -> Vec<String> {
     let inline = inline.filter_map(|rest| rest.split([')', ' ']).next());
     let definitions = page.text.lines().filter_map(|line| {
         let (label, target) = line.strip_prefix('[')?.split_once("]: ")?;
-        let is_link = !label.starts_with('^') && !label.contains(']');
-        target.split(' ').next().filter(|_| is_link)
+        if label.starts_with('^') || label.contains(']') {
+            return None;
+        }
+        target.split(' ').next()
     });
     inline
         .chain(definitions)
@@ -69,7 +71,11 @@ fn broken_links(file: &Path) -> Vec<String> {
 
 /// The paths of manual pages in any text, relative to the repository and with their anchors.
 fn manual_references(text: &str) -> impl Iterator<Item = &str> {
-    let words = text.split(|c: char| !c.is_alphanumeric() && !"/.-_#".contains(c));
+    let is_separator = |c: char| !c.is_alphanumeric() && !"/.-_#".contains(c);
+    let words = text
+        .lines()
+        .filter(|line| line.contains("docs/"))
+        .flat_map(move |line| line.split(is_separator));
     words
         .filter_map(|word| Some(word[word.find("docs/")?..].trim_end_matches('.')))
         .filter(|reference| split_anchor(reference).0.ends_with(".md"))
@@ -92,16 +98,26 @@ fn markdown_links_and_anchors_resolve() {
 #[test]
 fn references_from_code_to_the_manual_resolve() {
     let mut sources = Vec::new();
-    for directory in ["crates", "dist", "scripts", "bench"] {
+    for directory in ["crates", "dist", "scripts", "bench", "examples"] {
         for extension in "rs toml html js json yaml yml service sh py".split(' ') {
             sources.extend(files(&root().join(directory), extension));
         }
     }
+    sources.retain(|file| read(file).contains("docs/"));
     let counts = sources
         .iter()
         .map(|file| manual_references(&read(file)).count());
     assert!(counts.sum::<usize>() > 5, "no references were found");
     check_files(sources, |file| broken_references(&read(file)));
+}
+
+/// The messages, alert rules and examples of deployed builds name these pages.
+#[test]
+fn paths_printed_by_released_builds_resolve() {
+    let printed = "docs/guide/administer.md docs/guide/first-website.md \
+        docs/guide/move-the-master.md docs/guide/postgresql.md docs/guide/several-masters.md \
+        docs/guide/stolen.md docs/reference/messages.md docs/reference/metrics.md";
+    assert_eq!(broken_references(printed), Vec::<String>::new());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use super::{read, root};
 const PAGES: [&str; 2] = ["first-website.md", "add-two-homes.md"];
 /// For each page, including its checks.
 const MAX_COMMANDS: usize = 16;
-/// Where the packages install the files that `scripts/pages.py` lists.
+/// Where the packages install the files that `scripts/book.py` lists.
 const DATA_DIR: &str = "/usr/share/hepto-node/";
 
 fn page(name: &str) -> String {
@@ -44,7 +44,7 @@ fn tutorial_applies_an_example_that_the_packages_ship() {
     let example = example.expect("the tutorial uses an installed file");
     assert!(root().join(example).is_file(), "{example}");
     let (directory, _) = example.split_once('/').expect("a directory");
-    let script = read(&root().join("scripts/pages.py"));
+    let script = read(&root().join("scripts/book.py"));
     assert!(script.contains(&format!("\"{directory}\"")), "{directory}");
     // Minimal images skip /usr/share/doc, and whatever an rpm marks as documentation.
     let manifest = read(&root().join("crates/hepto-node/Cargo.toml"));

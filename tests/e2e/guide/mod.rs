@@ -13,5 +13,5 @@ mod host;
 mod how_to;
 mod join_token;
 mod k3s_mirror;
+mod minimal_node;
 mod page;
-mod readme;
