@@ -25,7 +25,6 @@ use libfuzzer_sys::fuzz_target;
 
 /// Limit per input. Longer sequences find no more bugs.
 const MAX_STEPS: usize = 64;
-/// Unix time in seconds.
 const CLOCK: Timestamp = Timestamp(1_800_000_000);
 
 fuzz_target!(|data: &[u8]| {

@@ -175,9 +175,7 @@ impl Content {
                 .map(u64::from_be_bytes),
             grace: value(TAIL_GRACE)
                 .and_then(|value| value.try_into().ok())
-                .map(|minutes| {
-                    Duration::from_secs(Timestamp(u64::from(u32::from_be_bytes(minutes)) * 60))
-                }),
+                .map(|minutes| Duration::from_mins(u32::from_be_bytes(minutes).into())),
             sealer: value(TAIL_SEALER).and_then(|value| value.try_into().ok()),
             replaced: value(TAIL_REPLACED)
                 .map(|value| value.as_chunks().0.to_vec())
@@ -223,12 +221,12 @@ pub struct Tail {
 impl Tail {
     /// Encodes the fields as type, length, value.
     pub fn encode(&self) -> Vec<u8> {
-        let minutes = |time: Timestamp| u32::try_from(time.0 / 60).unwrap_or(u32::MAX);
+        let minutes = |seconds: u64| u32::try_from(seconds / 60).unwrap_or(u32::MAX);
         let values = [
             (
                 TAIL_UNTIL,
                 self.until
-                    .map(|until| minutes(until).to_be_bytes().to_vec()),
+                    .map(|until| minutes(until.0).to_be_bytes().to_vec()),
             ),
             (TAIL_KEYS, self.keys.clone()),
             (

@@ -40,14 +40,14 @@ const fn rule(
     callers: Callers,
     firewall: Firewall,
     max_bytes: usize,
-    seconds: u64,
+    timeout_seconds: u64,
 ) -> Rule {
     Rule {
         name,
         callers,
         firewall,
         max_bytes,
-        timeout: Duration::from_secs(seconds),
+        timeout: Duration::from_secs(timeout_seconds),
     }
 }
 

@@ -213,7 +213,9 @@ impl Service {
     /// Returns whether the peer may send the request, and otherwise counts it.
     fn authorize(&self, peer: Option<&NodeName>, rule: Rule) -> bool {
         let is_allowed = peer.is_some_and(|peer| self.may_call(peer, rule));
-        *lock(&self.state).denied.entry(rule.name).or_default() += u64::from(!is_allowed);
+        if !is_allowed {
+            *lock(&self.state).denied.entry(rule.name).or_default() += 1;
+        }
         is_allowed
     }
 

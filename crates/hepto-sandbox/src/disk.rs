@@ -173,7 +173,8 @@ pub fn prepare(settings: &DiskSettings, progress: &Progress) -> Result<VolumeMou
 /// host only sees an empty directory there.
 pub fn image_containing(directory: &Path, path: &Path) -> Option<PathBuf> {
     let overlaps = |(_, dir): (_, PathBuf)| dir.starts_with(path) || path.starts_with(dir);
-    Some(image(directory)).filter(|image| image.exists() && Disk(directory).dirs().any(overlaps))
+    let image = image(directory);
+    (image.exists() && Disk(directory).dirs().any(overlaps)).then_some(image)
 }
 
 /// Returns the space that the images under the limit occupy on the host's disk.

@@ -67,7 +67,7 @@ impl Conflict {
             Conflict::Overruled { name } => diagnostic!(W_MESH_OVERRULED, name),
             Conflict::Contested { name } => diagnostic!(W_MESH_CONTESTED, name),
             Conflict::LegacyAccept { name, is_revoked } => {
-                if is_revoked {
+                if *is_revoked {
                     diagnostic!(W_MESH_LEGACY_ACCEPT::revoked, name)
                 } else {
                     diagnostic!(W_MESH_LEGACY_ACCEPT::member, name)

@@ -229,7 +229,7 @@ fn routes(
                 .copied()
                 .collect()
         };
-        let node_has_family = of_family(own);
+        let known = of_family(own);
         let same_subnet = known.iter().find(|net| net.contains(&to));
         Some(HostLinkRoute {
             to,

@@ -97,9 +97,9 @@ impl Journal {
         let now = Duration::from_micros(self.time);
         records.retain(|record| !is_expired(record.time, now));
         // Of equal ranges, the newest remains.
-        sort(records, |record| [record.first, record.last, !record.time]);
+        records.sort_unstable_by_key(|record| [record.first, record.last, !record.time]);
         records.dedup_by_key(|record| (record.first, record.last));
-        sort(records, |record| [record.time, record.first, 0]);
+        records.sort_unstable_by_key(|record| [record.time, record.first]);
         for max_gap in (0..u64::BITS).map(|bits| 1 << bits) {
             records.dedup_by(|next, kept| {
                 let is_near =
@@ -116,11 +116,6 @@ impl Journal {
         }
         self.record_loss();
     }
-}
-
-/// Takes a function pointer, so that the binary has one copy of the algorithm.
-fn sort(records: &mut [Record], key: fn(&Record) -> [u64; 3]) {
-    records.sort_unstable_by_key(key);
 }
 
 fn is_expired(cursor_micros: u64, now: Duration) -> bool {
