@@ -171,6 +171,7 @@ doc: toolchain ## Build the API documentation, with warnings denied
 lint-format: toolchain
 	$(CARGO) fmt --all --check
 	@scripts/floors.py
+	@scripts/lint/layers.py
 	@scripts/lint/idioms.py
 
 messages: toolchain ## Regenerate docs/reference/messages.md from the message catalog
