@@ -33,11 +33,6 @@ impl Timestamp {
         SystemTime::now().into()
     }
 
-    /// Seconds from `self` to `later`, saturating at 0.
-    pub fn until(self, later: Timestamp) -> u64 {
-        later.0.saturating_sub(self.0)
-    }
-
     /// The time from `earlier` to `self`, or zero if `earlier` is later.
     pub const fn duration_since(self, earlier: Timestamp) -> Duration {
         Duration::from_secs(self.0.saturating_sub(earlier.0))

@@ -33,15 +33,16 @@ use hepto_base::name::{ClusterName, NODE_MAX, NodeName};
 mod endpoint;
 #[cfg(test)]
 mod tests;
+mod tlv;
 
 pub use self::endpoint::{Endpoint, EndpointKind};
+pub use self::tlv::TAIL_MAX;
+pub(crate) use self::tlv::{is_tail, tail_value};
 
 /// Maximum size of a record in bytes. Gossip's node metadata allows 500.
 pub const RECORD_MAX: usize = 426;
 /// Maximum number of endpoints in one record.
 pub const ENDPOINTS_MAX: usize = 8;
-/// Maximum size of a tail (the type-length-value extensions) in bytes.
-pub const TAIL_MAX: usize = 64;
 
 const VERSION: u8 = 1;
 const CONTEXT: &[u8] = b"hepto record v1";
@@ -215,17 +216,6 @@ impl Content {
         let value = tail_value(&self.tail, kind).and_then(|value| value.try_into().ok());
         value.map_or(0, u64::from_be_bytes)
     }
-}
-
-/// The value of a type in a tail.
-pub(crate) fn tail_value(tail: &[u8], wanted: u8) -> Option<&[u8]> {
-    let mut reader = ByteReader::new(tail);
-    while let (Some(kind), Some(value)) = (reader.u8(), reader.prefixed(TAIL_MAX)) {
-        if kind == wanted {
-            return Some(value);
-        }
-    }
-    None
 }
 
 /// Encodes a tail with the generation and the last cluster reset. Zero values are omitted.
@@ -463,19 +453,6 @@ fn endpoints(reader: &mut ByteReader<'_>) -> Result<Vec<Endpoint>, RecordError> 
         endpoints.push(endpoint);
     }
     Ok(endpoints)
-}
-
-/// Whether `tail` is a sequence of type, length, value with strictly ascending types.
-pub(crate) fn is_tail(tail: &[u8]) -> bool {
-    let mut reader = ByteReader::new(tail);
-    let mut last = None;
-    while let Some(kind) = reader.u8() {
-        if last.is_some_and(|last| last >= kind) || reader.prefixed(TAIL_MAX).is_none() {
-            return false;
-        }
-        last = Some(kind);
-    }
-    true
 }
 
 fn encode(content: &Content) -> Vec<u8> {

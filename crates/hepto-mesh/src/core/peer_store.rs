@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use blake2::{Blake2s256, Digest};
 use hepto_base::TokenBucket;
 
 use super::cluster_size::MAX_NODES;
@@ -19,13 +18,15 @@ use super::trust::{StatementOutcome, Trust};
 use crate::address::Prefixes;
 use crate::record::{Content, Endpoint, Record, Sequence, Unverified};
 use crate::seal::message::{Item, KIND_LOG, KIND_RECORD};
-use crate::statement::{Statement, StatementKind};
+use crate::statement::Statement;
 use hepto_base::name::NodeName;
 
+mod digest;
 mod entry;
 #[cfg(test)]
 mod tests;
 
+pub(super) use self::digest::{Object, StoreDigest, name_hash};
 pub(super) use self::entry::{Entry, OverlayAddresses};
 
 /// Rate limit for new names: the size of a burst.
@@ -68,12 +69,6 @@ fn removed_endpoints(before: &Content, after: &Content) -> Vec<Endpoint> {
         .collect()
 }
 
-/// Hash of a name in digests.
-pub(crate) fn name_hash(name: Option<&NodeName>) -> u64 {
-    let hash = Blake2s256::digest(name.map_or("", |name| name.as_str()));
-    u64::from_be_bytes(*hash.first_chunk().expect("hash has 32 bytes"))
-}
-
 /// All known records and statements.
 #[derive(Debug)]
 pub(super) struct PeerStore {
@@ -87,30 +82,6 @@ pub(super) struct PeerStore {
     is_merged: bool,
     compat_digest: StoreDigest,
     log_digest: StoreDigest,
-}
-
-/// Summary of all objects that we vouch for, including our own record.
-#[derive(Debug, Default)]
-pub(super) struct StoreDigest {
-    /// In ascending order.
-    pub items: Vec<Item>,
-    /// BLAKE2s-256 over the items: two nodes with the same hash have nothing to exchange.
-    pub hash: [u8; 32],
-}
-
-impl StoreDigest {
-    fn new(items: impl Iterator<Item = Item>) -> Self {
-        let mut items: Vec<Item> = items.collect();
-        items.sort_unstable();
-        let mut hasher = Blake2s256::new_with_prefix(b"hepto v1 book\0");
-        for item in &items {
-            hasher.update(item.hash.to_be_bytes());
-            hasher.update([item.kind]);
-            hasher.update(item.sequence.to_be_bytes());
-        }
-        let hash = hasher.finalize().into();
-        Self { items, hash }
-    }
 }
 
 impl PeerStore {
@@ -512,28 +483,5 @@ impl PeerStore {
         });
         self.compat_digest = StoreDigest::new(records.clone().chain(latest));
         self.log_digest = StoreDigest::new(records.chain(log));
-    }
-}
-
-/// A signed object of either kind.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Object<'a> {
-    /// A node's description of itself.
-    Record(&'a Record),
-    /// A decision of the operator.
-    Statement(&'a Statement),
-}
-
-impl Object<'_> {
-    /// Sort key for sending: what an object depends on comes before it. A master's record comes
-    /// before its statements, and a lock after its accepts.
-    pub fn send_order(&self) -> (u8, u8) {
-        match self {
-            Object::Record(_) => (0, 0),
-            Object::Statement(statement) => match statement.content().kind {
-                StatementKind::Invite => (1, 0),
-                kind => (2, kind as u8),
-            },
-        }
     }
 }

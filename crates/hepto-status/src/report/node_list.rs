@@ -147,10 +147,10 @@ impl NodeList {
             });
         let invitations = report.facts.log().invitations.iter();
         let invited = invitations
-            .filter(|invitation| invitation.until > now.0)
+            .filter(|invitation| invitation.until > now)
             .map(|invitation| InvitedNode {
                 name: invitation.name.to_string(),
-                until: Timestamp(invitation.until),
+                until: invitation.until,
             });
         NodeList {
             cluster: report.facts.cluster.to_string(),
