@@ -2,6 +2,9 @@
 //! and on an ingress node. Each line of the input is one datagram.
 #![no_main]
 
+use std::time::Duration;
+
+use hepto_base::Timestamp;
 use hepto_ddns::{Ipv4, Network, Provider, Receipt, Record, Settings};
 use hepto_fuzz as _;
 use hepto_ingress_failover::{Action, Admission, CheckResult, Checker, Ingress, Inputs, Lookup};
@@ -10,18 +13,19 @@ use libfuzzer_sys::fuzz_target;
 
 const PEER_ADDRESS: [u8; 4] = [192, 0, 2, 2];
 const MAX_DATAGRAMS: usize = 16;
-const SECONDS_PER_DATAGRAM: u64 = 10;
+const DATAGRAM_INTERVAL: Duration = Duration::from_secs(10);
 
 fuzz_target!(|data: &[u8]| {
     let inputs = inputs();
     let mut checker = Checker::default();
     let own = "mars".parse().expect("a name");
     let peer = &inputs.members[0].name;
-    let mut ingress = Ingress::new(&own, &setup(), State::default(), 0);
+    let mut ingress = Ingress::new(&own, &setup(), State::default(), Timestamp::EPOCH);
     let datagrams = data.split(|byte| *byte == b'\n').take(MAX_DATAGRAMS);
     let messages = datagrams.filter_map(|datagram| serde_json::from_slice(datagram).ok());
-    for (message, step) in messages.filter(Message::is_valid).zip(0..) {
-        let start = step * SECONDS_PER_DATAGRAM;
+    for (message, step) in messages.filter(Message::is_valid).zip(0_u32..) {
+        let start = Timestamp::EPOCH + DATAGRAM_INTERVAL * step;
+        let end = start + DATAGRAM_INTERVAL;
         if let Message::Request(request) = &message {
             let admission = checker.on_request(peer, request, &inputs.members, start);
             assert!(
@@ -30,16 +34,16 @@ fuzz_target!(|data: &[u8]| {
             );
         }
         ingress.on_message(peer, message, start);
-        for now in start..start + SECONDS_PER_DATAGRAM {
+        for now in (start.0..end.0).map(Timestamp) {
             for action in ingress.poll(&inputs, now) {
                 perform(&mut ingress, action, now);
             }
         }
-        drop(ingress.problems(start + SECONDS_PER_DATAGRAM));
+        drop(ingress.problems(end));
     }
 });
 
-fn perform(ingress: &mut Ingress, action: Action, now: u64) {
+fn perform(ingress: &mut Ingress, action: Action, now: Timestamp) {
     match action {
         Action::Send(_, message) => assert!(message.is_valid()),
         Action::CheckLocal => ingress.on_local_check(CheckResult::Reachable, now),

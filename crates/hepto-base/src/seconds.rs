@@ -7,7 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A duration that is serialized and displayed as a number of whole seconds. Compute with [`Duration`].
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct Seconds(pub u64);
 
@@ -15,6 +17,11 @@ impl Seconds {
     /// Converts to a [`Duration`].
     pub const fn duration(self) -> Duration {
         Duration::from_secs(self.0)
+    }
+
+    /// Adds two durations, such as an age and the time since it was reported.
+    pub const fn saturating_add(self, other: Seconds) -> Seconds {
+        Seconds(self.0.saturating_add(other.0))
     }
 }
 

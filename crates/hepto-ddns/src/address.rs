@@ -114,7 +114,7 @@ impl Record {
 
     /// All addresses, IPv4 first.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let ipv4 = self.ipv4.iter().map(|it| IpAddr::V4(*it));
-        ipv4.chain(self.ipv6.iter().map(|it| IpAddr::V6(*it)))
+        let ipv4 = self.ipv4.iter().map(|address| IpAddr::V4(*address));
+        ipv4.chain(self.ipv6.iter().map(|address| IpAddr::V6(*address)))
     }
 }

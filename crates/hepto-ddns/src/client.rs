@@ -5,6 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, SystemTime};
 
+use hepto_base::Seconds;
 use hepto_http::client::{self, Resolver, parse_retry_after};
 use hepto_http::host_name::absolute;
 use ureq::tls::RootCerts;
@@ -54,7 +55,7 @@ impl<'a> Client<'a> {
     /// Whether the provider accepts a TCP connection from the calling thread's network namespace.
     /// Sends no request, so it does not count against a rate limit.
     pub fn can_connect(&self, timeout: Duration) -> bool {
-        let first = |ipv4: bool| self.servers.iter().find(|it| it.is_ipv4() == ipv4);
+        let first = |ipv4: bool| self.servers.iter().find(|server| server.is_ipv4() == ipv4);
         let mut servers = first(true).into_iter().chain(first(false));
         servers.any(|server| TcpStream::connect_timeout(server, timeout / 2).is_ok())
     }
@@ -88,10 +89,18 @@ impl<'a> Client<'a> {
     ) -> Result<Response, ureq::Error> {
         let config = client::verified(roots.clone()).timeout_global(Some(timeout));
         let family = |ipv4: bool| {
-            let servers = self.servers.iter().filter(move |it| it.is_ipv4() == ipv4);
+            let servers = self
+                .servers
+                .iter()
+                .filter(move |server| server.is_ipv4() == ipv4);
             servers.take(MAX_ADDRESSES_PER_FAMILY).copied()
         };
-        let mut servers = Vec::new(); if !request.needs_ipv4 { servers.extend(family(false)); } servers.extend(family(true)); let resolver = Resolver::Fixed(servers);
+        let mut servers = Vec::new();
+        if !request.needs_ipv4 {
+            servers.extend(family(false));
+        }
+        servers.extend(family(true));
+        let resolver = Resolver::Fixed(servers);
         let agent = client::agent(config.build(), resolver);
         let mut builder = ureq::http::Request::builder().uri(request.url.as_str());
         if let Some(authorization) = &request.authorization {
@@ -106,11 +115,11 @@ impl<'a> Client<'a> {
             }
         };
         let retry_after = response.headers().get("retry-after");
-        let retry_after =
-            retry_after.and_then(|it| parse_retry_after(it.to_str().ok()?, SystemTime::now()));
+        let retry_after = retry_after
+            .and_then(|value| parse_retry_after(value.to_str().ok()?, SystemTime::now()));
         Ok(Response {
             status: response.status().as_u16(),
-            retry_after,
+            retry_after: retry_after.map(Seconds::from),
             body: client::read_text(response.body_mut(), MAX_RESPONSE_BYTES)?,
         })
     }
@@ -161,7 +170,7 @@ mod tests {
     use std::sync::Arc;
     use std::thread;
 
-use hepto_base::Seconds;
+    use hepto_base::Seconds;
     use rustls::pki_types::PrivatePkcs8KeyDer;
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
     use ureq::tls::Certificate;
@@ -223,7 +232,10 @@ use hepto_base::Seconds;
             Ok(Receipt::Address([192, 0, 2, 1].into()))
         );
         let limited = serve("HTTP/1.1 429 X\r\nRetry-After: 77\r\nContent-Length: 0\r\n\r\n");
-        assert_eq!(update(limited, LONG), Err(Failure::RateLimited(Some(Seconds(77)))));
+        assert_eq!(
+            update(limited, LONG),
+            Err(Failure::RateLimited(Some(Seconds(77))))
+        );
     }
 
     #[test]

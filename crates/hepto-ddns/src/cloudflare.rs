@@ -6,6 +6,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use hepto_base::Seconds;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -16,9 +17,9 @@ use crate::retry::Failure;
 use crate::settings::Settings;
 
 /// The lowest that all plans allow. A new record would get 300 seconds.
-const TTL: u64 = 60;
-/// Exceeding the rate limit blocks all requests of the account for this many seconds.
-const BLOCK_TIME: u64 = 300;
+const TTL: Seconds = Seconds(60);
+/// Exceeding the rate limit blocks all requests of the account for this long.
+const BLOCK_TIME: Seconds = Seconds(300);
 /// The token has the wrong format, as a Global API Key has.
 const INVALID_HEADER: u64 = 6003;
 /// Another client has deleted or created the record since it was listed.
@@ -62,7 +63,7 @@ pub(crate) fn publish<'a>(
 impl Api<'_> {
     /// The API does not take an address from the request, but its host reports it.
     fn source_address(&mut self) -> Result<Ipv4Addr, Failure> {
-        let origin = Vec::from_iter(self.url.split('/').take(3)).join("/");
+        let origin = self.url.split('/').take(3).collect::<Vec<_>>().join("/");
         let response = (self.send)(&Request {
             url: Zeroizing::new(format!("{origin}/cdn-cgi/trace")),
             authorization: None,
@@ -81,7 +82,10 @@ impl Api<'_> {
             let zones = self.list(&format!("/zones?name={zone}"), zone)?;
             // A zone that has moved to another account is still listed in the previous one.
             let active = zones.iter().find(|zone| zone["status"] == "active");
-            if let Some(id) = active.or(zones.first()).and_then(|it| it["id"].as_str()) {
+            if let Some(id) = active
+                .or(zones.first())
+                .and_then(|zone| zone["id"].as_str())
+            {
                 return Ok(id.chars().filter(char::is_ascii_alphanumeric).collect());
             }
             zone = parent;
@@ -158,11 +162,14 @@ impl Batch {
             let content = record["content"].as_str().unwrap_or_default();
             content.parse().ok() == address
         };
-        let mut records = Vec::from_iter(records.iter().filter(|record| record["type"] == kind));
+        let mut records: Vec<_> = records
+            .iter()
+            .filter(|record| record["type"] == kind)
+            .collect();
         records.sort_by_key(|record| is_current(record));
         if let Some(content) = address {
             match records.pop() {
-                Some(record) if is_current(record) && record["ttl"] == TTL => {}
+                Some(record) if is_current(record) && record["ttl"] == TTL.0 => {}
                 // A patch keeps the record's comment and tags.
                 Some(record) => {
                     let patch = json!({ "id": record["id"], "content": content, "ttl": TTL });
@@ -187,6 +194,7 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use hepto_base::Seconds;
     use hepto_tests::{Cloudflare, HttpRequest};
 
     use super::*;
@@ -262,7 +270,7 @@ mod tests {
             update(server, TOKEN, None).unwrap();
             assert_eq!(server.contents(NAME), ["v=spf1", "203.0.113.7"]);
             assert_eq!(server.records[1]["comment"], "mine");
-            assert_eq!(server.records[1]["ttl"], TTL);
+            assert_eq!(server.records[1]["ttl"], TTL.0);
         }
     }
 
@@ -284,7 +292,9 @@ mod tests {
             ("example.org", None, "global-key", "not an API token"),
         ] {
             let server = &mut Cloudflare::new(zone);
-            existing.into_iter().for_each(|record| server.add(record));
+            if let Some(record) = existing {
+                server.add(record);
+            }
             let cause = update(server, token, None).unwrap_err().cause().to_string();
             assert!(
                 cause.contains(expected) && !cause.contains(token),
@@ -303,6 +313,6 @@ mod tests {
         let server = &mut Cloudflare::new("example.org");
         server.requests = Cloudflare::MAX_REQUESTS - 1;
         let failure = update(server, TOKEN, None).unwrap_err();
-        assert_eq!(failure, Failure::RateLimited(Some(300)));
+        assert_eq!(failure, Failure::RateLimited(Some(Seconds(300))));
     }
 }

@@ -1,5 +1,7 @@
 //! The updaters of a node's own name, one for each scope.
 
+use hepto_base::Timestamp;
+
 use crate::address::Network;
 use crate::settings::Settings;
 use crate::shared_rate_limit::Usage;
@@ -29,7 +31,7 @@ impl OwnName {
         network: &Network,
         ingress: &[Usage],
         token_version: u64,
-        now: u64,
+        now: Timestamp,
     ) -> Option<(usize, Action)> {
         // A delay that one family was given applies to the other too.
         let own = Usage {
@@ -46,7 +48,7 @@ impl OwnName {
     }
 
     /// This name's use of the provider's rate limit.
-    pub fn usage(&self, now: u64) -> Usage {
+    pub fn usage(&self, now: Timestamp) -> Usage {
         let mut usages = self.updaters.iter().map(|updater| updater.usage(now));
         let mut total = usages.next().unwrap_or_default();
         usages.for_each(|usage| total.merge(&usage));
@@ -54,7 +56,7 @@ impl OwnName {
     }
 
     /// Whether DNS has every address that the node publishes.
-    pub fn is_current(&self, now: u64) -> bool {
+    pub fn is_current(&self, now: Timestamp) -> bool {
         let updaters = self.updaters.iter();
         let mut active = updaters.filter(|updater| updater.has_address()).peekable();
         active.peek().is_some() && active.all(|updater| updater.is_current(now))

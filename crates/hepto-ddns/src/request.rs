@@ -98,7 +98,9 @@ fn requests(settings: &Settings, token: &str, update: Update) -> Vec<Request> {
             let targets = targets.into_iter().filter(|target| !target.is_empty());
             let query = format!("{base}&ip={{ipv4}}&ipv6={{ipv6}}");
             let clear = update.removes_family.then(clear).into_iter();
-            clear.chain(targets.map(|it| request(&query, it))).collect()
+            clear
+                .chain(targets.map(|target| request(&query, target)))
+                .collect()
         }
         Provider::Url => vec![request("", update.target)],
         // Its requests depend on the responses, so the client uses the module `cloudflare`.
@@ -112,7 +114,10 @@ fn expand(template: &str, name: &str, token: &str, target: Target) -> Zeroizing<
         Some(Ipv4::Address(address)) => address.to_string(),
         Some(Ipv4::Source) | None => String::new(),
     };
-    let ipv6 = target.ipv6.map(|it| it.to_string()).unwrap_or_default();
+    let ipv6 = target
+        .ipv6
+        .map(|address| address.to_string())
+        .unwrap_or_default();
     let fill = |text: &str| {
         text.replace("{name}", name)
             .replace("{ipv4}", &ipv4)
@@ -121,7 +126,9 @@ fn expand(template: &str, name: &str, token: &str, target: Target) -> Zeroizing<
     };
     let (path, query) = template.split_once('?').unwrap_or((template, ""));
     let parameter = |parameter: &str| {
-        let Some((key, value)) = parameter.split_once('=').filter(|(_, it)| it.contains('{'))
+        let Some((key, value)) = parameter
+            .split_once('=')
+            .filter(|(_, value)| value.contains('{'))
         else {
             return Some(fill(parameter));
         };

@@ -3,6 +3,7 @@
 
 use std::net::Ipv4Addr;
 
+use hepto_base::Seconds;
 use serde::{Deserialize, Serialize};
 
 use crate::provider::Provider;
@@ -29,7 +30,7 @@ const ERROR_WORDS: [&str; 11] = [
 ];
 const SUCCESS_WORDS: [&str; 6] = ["good", "nochg", "ok", "success", "updated", "unchanged"];
 /// deSEC omits `Retry-After` only if requests were concurrent, which passes at once.
-const CONFLICT_DELAY: u64 = 5;
+const CONFLICT_DELAY: Seconds = Seconds(5);
 
 /// What a response without an error reveals about the update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,8 +57,8 @@ impl Receipt {
 /// The relevant parts of an HTTP response.
 pub(crate) struct Response {
     pub status: u16,
-    /// `Retry-After`, in seconds.
-    pub retry_after: Option<u64>,
+    /// The `Retry-After` header.
+    pub retry_after: Option<Seconds>,
     pub body: String,
 }
 
@@ -124,6 +125,8 @@ fn reports_success(body: &str) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
+    use hepto_base::Seconds;
+
     use super::*;
 
     type Outcome = Result<Receipt, Failure>;
@@ -133,7 +136,7 @@ mod tests {
         for (status, retry_after, body, expected) in cases.iter().cloned() {
             let response = Response {
                 status,
-                retry_after,
+                retry_after: retry_after.map(Seconds),
                 body: body.to_owned(),
             };
             assert_eq!(interpret(provider, &response), expected, "{status} {body}");
@@ -156,9 +159,19 @@ mod tests {
             (401, None, "Invalid token.", rejected("badauth")),
             (404, None, "nohost", rejected("nohost")),
             (400, None, "{}", refused("HTTP 400")),
-            (429, Some(50), "", Err(Failure::RateLimited(Some(50)))),
-            (429, None, "", Err(Failure::RateLimited(Some(5)))),
-            (503, Some(9), "", Err(Failure::RateLimited(Some(9)))),
+            (
+                429,
+                Some(50),
+                "",
+                Err(Failure::RateLimited(Some(Seconds(50)))),
+            ),
+            (429, None, "", Err(Failure::RateLimited(Some(Seconds(5))))),
+            (
+                503,
+                Some(9),
+                "",
+                Err(Failure::RateLimited(Some(Seconds(9)))),
+            ),
             (502, None, "<html>", Err(Failure::Unexpected(502))),
         ];
         check(Provider::Desec, &cases);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hepto_base::Backoff;
+use hepto_base::{Backoff, Seconds};
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use serde::{Deserialize, Serialize};
 
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 /// address usually changes during an outage.
 const BACKOFF: Backoff = Backoff::from_secs(30, 300);
 /// dyndns2 providers require 10 to 30 minutes after `911`.
-const OUTAGE_DELAY: u64 = 1800;
-const REFUSAL_DELAY: u64 = 3600;
+const OUTAGE_DELAY: Duration = Duration::from_secs(1800);
+const REFUSAL_DELAY: Duration = Duration::from_hours(1);
 /// For a rate limit without `Retry-After`.
-const RATE_LIMIT_DELAY: u64 = 600;
+const RATE_LIMIT_DELAY: Duration = Duration::from_secs(600);
 /// Consecutive retries that wait only for `Retry-After`.
 const PROMPT_RETRIES: u32 = 2;
 /// Bounds `Retry-After`, so that one bad header cannot stop the updates for good.
-const MAX_RETRY_AFTER: u64 = 86_400;
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(24);
 
 /// A failed update.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +28,8 @@ pub enum Failure {
     /// A refusal that does not show whether it is permanent: `KO`, an error message, or an HTTP
     /// client error.
     Refused(String),
-    /// HTTP 429, or another error with `Retry-After`. Holds that header in seconds.
-    RateLimited(Option<u64>),
+    /// HTTP 429, or another error with `Retry-After`. Holds that header.
+    RateLimited(Option<Seconds>),
     /// `911` or `dnserr`.
     Unavailable,
     /// Any other response. Holds the HTTP status.
@@ -46,16 +46,20 @@ impl Failure {
         Failure::Io(error.to_string())
     }
 
-    /// Seconds until the next attempt after `count` consecutive failures.
-    pub(crate) fn delay(&self, count: u32) -> u64 {
-        let backoff = BACKOFF.delay(count.saturating_sub(1)).as_secs();
+    /// The time until the next attempt after `count` consecutive failures.
+    pub(crate) fn delay(&self, count: u32) -> Duration {
+        let backoff = BACKOFF.delay(count.saturating_sub(1));
         match self {
             Failure::Rejected(_) | Failure::Refused(_) => REFUSAL_DELAY,
             Failure::RateLimited(Some(seconds)) => {
                 // A takeover may be waiting, so only repeated responses cause a backoff.
-                let min = if count > PROMPT_RETRIES { backoff } else { 0 };
+                let min = if count > PROMPT_RETRIES {
+                    backoff
+                } else {
+                    Duration::ZERO
+                };
                 // One more second, because the clock is rounded down.
-                (*seconds).clamp(min, MAX_RETRY_AFTER) + 1
+                seconds.duration().clamp(min, MAX_RETRY_AFTER) + Duration::from_secs(1)
             }
             Failure::RateLimited(None) => RATE_LIMIT_DELAY,
             Failure::Unavailable => OUTAGE_DELAY,
@@ -97,10 +101,10 @@ impl Failure {
     }
 }
 
-/// Returns the delay that follows `previous`, in seconds. Saved states have their last delay
+/// Returns the delay that follows `previous`. Saved states have their last delay
 /// instead of a count of retries.
-pub fn next_delay(backoff: Backoff, previous: u64) -> u64 {
+pub fn next_delay(backoff: Backoff, previous: Seconds) -> Seconds {
     let mut delays = (0..u64::BITS).map(|retries| backoff.delay(retries));
-    let longer = delays.find(|delay| delay.as_secs() > previous);
-    longer.unwrap_or(backoff.max).as_secs()
+    let longer = delays.find(|delay| Seconds::from(*delay) > previous);
+    longer.unwrap_or(backoff.max).into()
 }

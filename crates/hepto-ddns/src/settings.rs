@@ -1,13 +1,15 @@
 //! A name's settings, their validation, and the limits that follow from them.
 
+use std::time::Duration;
+
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use ureq::http::Uri;
 
 use crate::address::Families;
 use crate::provider::Provider;
 
-const HOUR: u64 = 3600;
-const DAY: u64 = 24 * HOUR;
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 const PLACEHOLDERS: [&str; 5] = ["{name}", "{token}", "{ip}", "{ipv4}", "{ipv6}"];
 
 /// The name to update and its provider. Contains no secret.
@@ -80,8 +82,8 @@ impl Settings {
         Some((host, uri.port_u16().unwrap_or(443)))
     }
 
-    /// Seconds after which an unchanged address is sent again, so that the name does not expire.
-    pub(crate) fn refresh_interval(&self) -> u64 {
+    /// The time after which an unchanged address is sent again, so that the name does not expire.
+    pub(crate) fn refresh_interval(&self) -> Duration {
         let (host, _) = self.server().unwrap_or_default();
         if is_in_zone(&host, "dy.fi") {
             // Its specification requires an update after five to six days.
@@ -105,7 +107,9 @@ pub fn is_valid_name(name: &str) -> bool {
             && label.chars().all(is_allowed)
             && label.trim_matches('-') == label
     };
-    let has_tld = (name.rsplit_once('.')).is_some_and(|(_, last)| last.parse::<u64>().is_err());
+    let has_tld = name
+        .rsplit_once('.')
+        .is_some_and(|(_, last)| last.parse::<u64>().is_err());
     name.len() <= 253 && has_tld && name.split('.').all(is_label)
 }
 
@@ -135,7 +139,11 @@ pub fn check_url(url: &str, provider: Provider, has_username: bool) -> Result<()
     if !is_template && path.contains(['?', '{']) {
         return Err(diagnostic!(E_DDNS_URL::query));
     }
-    let filled = (PLACEHOLDERS.iter()).fold(path.to_owned(), |path, it| path.replace(it, "x"));
+    let filled = PLACEHOLDERS
+        .iter()
+        .fold(path.to_owned(), |path, placeholder| {
+            path.replace(placeholder, "x")
+        });
     let filled = format!("https://{authority}{filled}");
     let is_mixed = path.contains("{ip}") && path.contains("{ipv");
     if is_mixed || filled.contains(['{', '}', '<', '>']) {

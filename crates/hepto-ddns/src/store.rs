@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use hepto_base::{PersistentClock, StateFile};
+use hepto_base::{PersistentClock, StateFile, Timestamp};
 use hepto_diagnostic::Diagnostic;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 struct Saved<T> {
     /// Absent from a file whose value has no times.
     #[serde(skip_serializing_if = "Option::is_none")]
-    saved_at: Option<u64>,
+    saved_at: Option<Timestamp>,
     #[serde(flatten)]
     value: T,
 }
@@ -54,7 +54,7 @@ impl<T: PartialEq + Serialize + DeserializeOwned> Store<T> {
     /// Returns the clock for the value's times. From now on, it is saved with the value.
     pub fn resume_clock(&mut self) -> PersistentClock {
         let saved_at = self.saved.as_ref().and_then(|saved| saved.saved_at);
-        let resumed = PersistentClock::resume(saved_at.unwrap_or(0));
+        let resumed = PersistentClock::resume(saved_at.unwrap_or_default());
         *self.clock.get_or_insert(resumed)
     }
 
@@ -74,7 +74,11 @@ impl<T: PartialEq + Serialize + DeserializeOwned> Store<T> {
 
     /// Repeats a failed write or deletion at intervals.
     pub fn retry(&mut self, now: Instant) {
-        if (self.failure.as_ref()).is_some_and(|(at, _)| now >= *at + RETRY_INTERVAL) {
+        if self
+            .failure
+            .as_ref()
+            .is_some_and(|(at, _)| now >= *at + RETRY_INTERVAL)
+        {
             self.write();
         }
     }

@@ -1,4 +1,4 @@
-//! Decides when to update the name. All times are seconds on a clock that never goes back, also
+//! Decides when to update the name. All times are on a clock that never goes back, also
 //! across restarts.
 //!
 //! An update has one of four reasons:
@@ -14,8 +14,9 @@ mod verification;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
 
-use hepto_base::Backoff;
+use hepto_base::{Backoff, Seconds, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::address::{Families, Ipv4, Network, Record, Target, Update};
@@ -27,13 +28,13 @@ use rate_limit::SharedLimit;
 use verification::LOOKUP_INTERVAL;
 
 /// Time for which a reason must persist before it causes an update.
-const SETTLE_TIME: u64 = 5;
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// Time for which a family must be gone before an update is sent only to remove it.
-const REMOVAL_DELAY: u64 = 300;
+const REMOVAL_DELAY: Duration = Duration::from_secs(300);
 /// Backoff between repairs, so that two clients that share a name do not make it flap.
 const REPAIR_BACKOFF: Backoff = Backoff::from_secs(3600, 86_400);
 /// Time after an update from which a quiet network resets the backoff of probes.
-const PROBE_RESET_TIME: u64 = 600;
+const PROBE_RESET_TIME: Duration = Duration::from_secs(600);
 
 /// Work for the caller, which must report the result before it polls again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,19 +57,26 @@ pub struct State {
     is_ipv4_confirmed: bool,
     /// The response to the last accepted update. Earlier releases did not store it.
     receipt: Option<Receipt>,
-    updated_at: Option<u64>,
+    updated_at: Option<Timestamp>,
     /// The start of the last two updates, oldest first.
-    attempts: [Option<u64>; 2],
+    attempts: [Option<Timestamp>; 2],
     /// A change or repair was started and has not succeeded, so the record may be in any state.
     is_dirty: bool,
     failure: Option<Failure>,
     failure_count: u32,
-    retry_at: u64,
+    retry_at: Timestamp,
     /// Identifies the version of the token that `failure` applies to.
     token_version: u64,
-    probe_interval: u64,
-    repair_interval: u64,
-    repaired_at: u64,
+    probe_interval: Seconds,
+    repair_interval: Seconds,
+    repaired_at: Timestamp,
+}
+
+impl State {
+    /// The end of the backoff after the last repair.
+    fn next_repair_at(&self) -> Timestamp {
+        self.repaired_at + self.repair_interval.duration()
+    }
 }
 
 /// The state machine for the families that one update covers.
@@ -76,22 +84,22 @@ pub struct State {
 pub struct Updater {
     name: String,
     provider: Provider,
-    refresh_interval: u64,
+    refresh_interval: Duration,
     limit: SharedLimit,
     scope: Families,
     enabled: Families,
     state: State,
     network: Network,
     target: Target,
-    target_since: u64,
+    target_since: Timestamp,
     /// The reported addresses that an update has already taken into account.
     handled_reports: BTreeSet<Ipv4Addr>,
-    probe_wanted_since: Option<u64>,
+    probe_wanted_since: Option<Timestamp>,
     /// The result of the last conclusive lookup, and its time.
     record: Option<Record>,
-    record_at: u64,
-    lookup_at: u64,
-    mismatch_since: Option<u64>,
+    record_at: Timestamp,
+    lookup_at: Timestamp,
+    mismatch_since: Option<Timestamp>,
     /// Whether a lookup has returned the addresses since they last changed.
     has_matched: bool,
     is_address_polling: bool,
@@ -111,12 +119,12 @@ impl Updater {
             state,
             network: Network::default(),
             target: Target::default(),
-            target_since: 0,
+            target_since: Timestamp::EPOCH,
             handled_reports: BTreeSet::new(),
             probe_wanted_since: None,
             record: None,
-            record_at: 0,
-            lookup_at: 0,
+            record_at: Timestamp::EPOCH,
+            lookup_at: Timestamp::EPOCH,
             mismatch_since: None,
             has_matched: false,
             is_address_polling: true,
@@ -126,7 +134,7 @@ impl Updater {
     }
 
     /// Returns the action that is due.
-    pub(crate) fn start_action(&mut self, now: u64) -> Option<Action> {
+    pub(crate) fn start_action(&mut self, now: Timestamp) -> Option<Action> {
         if now >= self.lookup_at {
             self.lookup_at = now + LOOKUP_INTERVAL;
             return Some(Action::Lookup);
@@ -135,34 +143,38 @@ impl Updater {
     }
 
     /// Takes the current network. A new `token_version` permits a retry after a rejection.
-    pub fn set_inputs(&mut self, network: &Network, token_version: u64, now: u64) {
+    pub fn set_inputs(&mut self, network: &Network, token_version: u64, now: Timestamp) {
         let state = &mut self.state;
         if std::mem::replace(&mut state.token_version, token_version) != token_version {
             // The provider may have refused the old token without a recognizable error.
-            state.repair_interval = 0;
+            state.repair_interval = Seconds(0);
             if state
                 .failure
                 .take_if(|failure| !failure.is_throttling())
                 .is_some()
             {
-                state.retry_at = 0;
+                state.retry_at = Timestamp::EPOCH;
                 state.failure_count = 0;
             }
         }
         self.observe(network, now);
     }
 
-    fn observe(&mut self, network: &Network, now: u64) {
-        let target = Target {
-            ipv4: network.ipv4.filter(|_| self.enabled.ipv4),
-            ipv6: self.select_ipv6(network).filter(|_| self.enabled.ipv6),
-        };
+    fn observe(&mut self, network: &Network, now: Timestamp) {
+        let mut target = Target::default();
+        if self.enabled.ipv4 {
+            target.ipv4 = network.ipv4;
+        }
+        if self.enabled.ipv6 {
+            target.ipv6 = self.select_ipv6(network);
+        }
         if std::mem::replace(&mut self.target, target) != target {
             self.target_since = now;
         }
         let has_other_reports = network.reported != self.network.reported;
         self.network.clone_from(network);
-        (self.handled_reports).retain(|it| network.reported.contains(it));
+        self.handled_reports
+            .retain(|address| network.reported.contains(address));
         let has_new_report = self.has_new_report();
         let is_watched =
             !self.is_address_polling || (network.has_remote_peer && !network.reported.is_empty());
@@ -175,7 +187,7 @@ impl Updater {
         } else {
             self.probe_wanted_since = None;
             if now >= self.state.updated_at.unwrap_or(now) + PROBE_RESET_TIME {
-                self.state.probe_interval = 0;
+                self.state.probe_interval = Seconds(0);
             }
         }
     }
@@ -190,8 +202,9 @@ impl Updater {
             !before.is_empty() && before.iter().all(is_other)
         };
         let current = self.target.ipv6.or_else(|| self.state.published?.ipv6);
-        (addresses().find(has_new_prefix))
-            .or(current.filter(|it| network.ipv6.contains(it)))
+        addresses()
+            .find(has_new_prefix)
+            .or(current.filter(|address| network.ipv6.contains(address)))
             .or_else(|| addresses().next())
     }
 
@@ -207,12 +220,16 @@ impl Updater {
     }
 
     /// The target, plus the published addresses whose removal is still delayed.
-    fn delayed_target(&self, now: u64) -> Target {
+    fn delayed_target(&self, now: Timestamp) -> Target {
         let is_delayed = |published: &Target| {
             self.target.is_subset_of(*published) && now < self.target_since + REMOVAL_DELAY
         };
         // IPv4 cannot be kept in a request, which would publish a CGNAT address or fail.
-        let ipv6 = self.state.published.filter(is_delayed).map(|it| it.ipv6);
+        let ipv6 = self
+            .state
+            .published
+            .filter(is_delayed)
+            .map(|published| published.ipv6);
         Target {
             ipv6: ipv6.unwrap_or(self.target.ipv6),
             ..self.target
@@ -221,7 +238,7 @@ impl Updater {
 
     /// Whether the provider has not accepted the current target. A node without any address leaves
     /// the name as it is.
-    fn has_change(&self, now: u64) -> bool {
+    fn has_change(&self, now: Timestamp) -> bool {
         let is_change = |published: Target| {
             !self.target.is_subset_of(published)
                 || (self.target != published && self.may_remove(now))
@@ -230,36 +247,36 @@ impl Updater {
             && (self.state.is_dirty || self.state.published.is_none_or(is_change))
     }
 
-    fn may_remove(&self, now: u64) -> bool {
+    fn may_remove(&self, now: Timestamp) -> bool {
         self.provider.can_remove_family() && now >= self.target_since + REMOVAL_DELAY
     }
 
-    fn is_probe_due(&self, now: u64) -> bool {
+    fn is_probe_due(&self, now: Timestamp) -> bool {
         let Some(since) = self.probe_wanted_since else {
             return false;
         };
-        let probe_at = self.state.updated_at.unwrap_or(0) + self.state.probe_interval;
+        let probe_at =
+            self.state.updated_at.unwrap_or_default() + self.state.probe_interval.duration();
         now >= probe_at.max(since + SETTLE_TIME)
             && (self.has_new_report() || self.has_spare_request(since, now))
     }
 
-    fn is_repair_due(&self, now: u64) -> bool {
+    fn is_repair_due(&self, now: Timestamp) -> bool {
         // Restoring the AAAA record would erase the A record, which more clients need.
         let erases_ipv4 = self.scope == Families::IPV6
             && self.network.ipv4.is_some()
             && self.erased_family().is_some();
-        let repair_at = self.state.repaired_at + self.state.repair_interval;
-        self.has_drifted() && now >= repair_at && !erases_ipv4
+        self.has_drifted() && now >= self.state.next_repair_at() && !erases_ipv4
     }
 
-    fn is_refresh_due(&self, now: u64) -> bool {
+    fn is_refresh_due(&self, now: Timestamp) -> bool {
         let due_at = self.state.updated_at.unwrap_or(now) + self.refresh_interval;
         // A refresh must not remove a family that is only briefly gone.
         now >= self.target_since + REMOVAL_DELAY && self.has_spare_request(due_at, now)
     }
 
     /// Returns the update that is due, for a caller that resolves the name on its own schedule.
-    pub fn start_update(&mut self, now: u64) -> Option<Update> {
+    pub fn start_update(&mut self, now: Timestamp) -> Option<Update> {
         if self.target.is_empty() || now < self.blocked_until().max(self.target_since + SETTLE_TIME)
         {
             return None;
@@ -288,7 +305,7 @@ impl Updater {
         })
     }
 
-    fn start_attempt(&mut self, now: u64) {
+    fn start_attempt(&mut self, now: Timestamp) {
         let is_change = self.has_change(now);
         let is_repair = !is_change && self.is_repair_due(now);
         if is_change || self.has_new_report() {
@@ -297,9 +314,10 @@ impl Updater {
         }
         let state = &mut self.state;
         if is_repair {
-            let reset_at = state.repaired_at + state.repair_interval + REPAIR_BACKOFF.max.as_secs();
-            let previous = state.repair_interval * u64::from(now < reset_at);
-            state.repair_interval = next_delay(REPAIR_BACKOFF, previous);
+            if now >= state.next_repair_at() + REPAIR_BACKOFF.max {
+                state.repair_interval = Seconds(0);
+            }
+            state.repair_interval = next_delay(REPAIR_BACKOFF, state.repair_interval);
             state.repaired_at = now;
         }
         state.is_dirty = is_change || is_repair;
@@ -307,7 +325,7 @@ impl Updater {
     }
 
     /// Takes the result of [`Action::Update`].
-    pub fn on_update(&mut self, update: Update, result: Result<Receipt, Failure>, now: u64) {
+    pub fn on_update(&mut self, update: Update, result: Result<Receipt, Failure>, now: Timestamp) {
         if matches!(result, Err(Failure::RateLimited(_))) {
             self.discard_attempt();
         }
@@ -327,7 +345,11 @@ impl Updater {
             None => (None, true),
         };
         let is_change = state.is_dirty && state.published != Some(update.target);
-        let previous = if is_change { 0 } else { state.probe_interval };
+        let previous = if is_change {
+            Seconds(0)
+        } else {
+            state.probe_interval
+        };
         state.probe_interval = next_delay(self.provider.probe_backoff(), previous);
         state.published = Some(update.target);
         state.updated_at = Some(now);
@@ -355,12 +377,16 @@ impl Updater {
 
     /// The known published addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let ipv6 = self.state.published.and_then(|it| it.ipv6);
-        (self.state.ipv4.map(IpAddr::V4).into_iter()).chain(ipv6.map(IpAddr::V6))
+        let ipv6 = self.state.published.and_then(|published| published.ipv6);
+        self.state
+            .ipv4
+            .map(IpAddr::V4)
+            .into_iter()
+            .chain(ipv6.map(IpAddr::V6))
     }
 
     /// The time of the last successful update.
-    pub fn updated_at(&self) -> Option<u64> {
+    pub fn updated_at(&self) -> Option<Timestamp> {
         self.state.updated_at
     }
 }

@@ -1,7 +1,9 @@
 //! Decides which check requests of other nodes this node performs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 
 use crate::checker_selection::Member;
@@ -10,7 +12,7 @@ use crate::message::CheckRequest;
 const MAX_RUNNING: usize = 16;
 /// A node may start this many checks per window. A correct one needs at most ten.
 const MAX_CHECKS_PER_WINDOW: u32 = 12;
-const WINDOW: u64 = 10;
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// The decision about a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub struct Checker {
     running: BTreeMap<CheckRequest, BTreeSet<NodeName>>,
     /// The checks that each requester has started in the current window.
     counts: BTreeMap<NodeName, u32>,
-    window_end: u64,
+    window_end: Timestamp,
 }
 
 impl Checker {
@@ -41,11 +43,12 @@ impl Checker {
         from: &NodeName,
         request: &CheckRequest,
         members: &[Member],
-        now: u64,
+        now: Timestamp,
     ) -> Admission {
         // The own home is excluded: without hairpin NAT it would seem closed.
-        let is_remote = |it: &Member| it.home.is_some() || !it.is_live;
-        let is_owner = |it: &Member| is_remote(it) && it.addresses.contains(&request.address);
+        let is_remote = |member: &Member| member.home.is_some() || !member.is_live;
+        let is_owner =
+            |member: &Member| is_remote(member) && member.addresses.contains(&request.address);
         if !members.iter().any(is_owner) {
             return Admission::Declined;
         }
@@ -76,13 +79,15 @@ impl Checker {
 mod tests {
     use super::*;
 
+    const START: Timestamp = Timestamp::EPOCH;
+
     fn check(host: u8, id: &str) -> CheckRequest {
         let address = [192, 0, 2, host].into();
         let check_id = id.into();
         CheckRequest { address, check_id }
     }
 
-    fn request(checker: &mut Checker, from: &str, host: u8, id: &str, now: u64) -> Admission {
+    fn request(checker: &mut Checker, from: &str, host: u8, id: &str, now: Timestamp) -> Admission {
         let member = |host, is_live, home| Member {
             name: format!("node{host}").parse().unwrap(),
             is_live,
@@ -100,7 +105,7 @@ mod tests {
     #[test]
     fn only_addresses_of_members_in_other_homes_are_checked() {
         let mut checker = Checker::default();
-        let results = [1, 2, 3, 4].map(|host| request(&mut checker, "a", host, "id", 0));
+        let results = [1, 2, 3, 4].map(|host| request(&mut checker, "a", host, "id", START));
         let start = Admission::Start;
         let declined = Admission::Declined;
         assert_eq!(results, [start, start, declined, declined]);
@@ -109,11 +114,14 @@ mod tests {
     #[test]
     fn concurrent_requests_share_a_check() {
         let mut checker = Checker::default();
-        assert_eq!(request(&mut checker, "a", 1, "id", 0), Admission::Start);
-        assert_eq!(request(&mut checker, "b", 1, "id", 0), Admission::Joined);
-        let requesters = Vec::from_iter(checker.finish(&check(1, "id")));
+        assert_eq!(request(&mut checker, "a", 1, "id", START), Admission::Start);
+        assert_eq!(
+            request(&mut checker, "b", 1, "id", START),
+            Admission::Joined
+        );
+        let requesters: Vec<_> = checker.finish(&check(1, "id")).into_iter().collect();
         assert_eq!(requesters.join(" "), "a b");
-        assert_eq!(request(&mut checker, "b", 1, "id", 0), Admission::Start);
+        assert_eq!(request(&mut checker, "b", 1, "id", START), Admission::Start);
     }
 
     #[test]
@@ -124,10 +132,13 @@ mod tests {
             ids.filter(|id| request(checker, from, 1, id, now) == Admission::Start)
                 .count()
         };
-        assert_eq!(started(&mut checker, "a", 0), 12);
-        assert_eq!(started(&mut checker, "b", 0), 4);
+        assert_eq!(started(&mut checker, "a", START), 12);
+        assert_eq!(started(&mut checker, "b", START), 4);
         checker.running.clear();
-        assert_eq!(started(&mut checker, "a", WINDOW - 1), 0);
-        assert_eq!(started(&mut checker, "a", WINDOW), 12);
+        assert_eq!(
+            started(&mut checker, "a", START + WINDOW - Duration::from_secs(1)),
+            0
+        );
+        assert_eq!(started(&mut checker, "a", START + WINDOW), 12);
     }
 }

@@ -1,13 +1,15 @@
 //! Collects the results of checks that were started together.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 
 use crate::message::CheckResult;
 
 /// Covers a check's timeout, the delivery of both messages and the polling on both nodes.
-const ROUND_TIMEOUT: u64 = 9;
+const ROUND_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// A check of one address by one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,12 +23,12 @@ pub(crate) struct Check {
 pub(crate) struct Round {
     /// A check without a result is pending, or its message was lost.
     checks: Vec<(Check, Option<CheckResult>)>,
-    deadline: u64,
+    deadline: Timestamp,
 }
 
 impl Round {
     /// Starts a round in which each checker checks each address.
-    pub fn new(checkers: &[Option<NodeName>], addresses: &[IpAddr], now: u64) -> Round {
+    pub fn new(checkers: &[Option<NodeName>], addresses: &[IpAddr], now: Timestamp) -> Round {
         let mut checks = Vec::new();
         for &address in addresses {
             for checker in checkers.iter().cloned() {
@@ -40,17 +42,21 @@ impl Round {
     }
 
     pub fn checks(&self) -> Vec<Check> {
-        self.checks.iter().map(|(it, _)| it.clone()).collect()
+        self.checks.iter().map(|(check, _)| check.clone()).collect()
     }
 
     /// Ignores results that were not requested.
     pub fn on_result(&mut self, check: &Check, result: CheckResult) {
-        if let Some((_, slot)) = self.checks.iter_mut().find(|(it, _)| it == check) {
+        if let Some((_, slot)) = self
+            .checks
+            .iter_mut()
+            .find(|(requested, _)| requested == check)
+        {
             *slot = Some(result);
         }
     }
 
-    pub fn is_finished(&self, now: u64) -> bool {
+    pub fn is_finished(&self, now: Timestamp) -> bool {
         now >= self.deadline || self.checks.iter().all(|(_, result)| result.is_some())
     }
 
@@ -67,8 +73,11 @@ impl Round {
             let result = (*result)?;
             result.failed_port().map(|_| (check, result))
         });
-        let has_failed = |address| failures.clone().any(|(it, _)| it.address == address);
-        let all_failed = self.checks.iter().all(|(it, _)| has_failed(it.address));
-        failures.next().filter(|_| all_failed)
+        let has_failed = |address| failures.clone().any(|(check, _)| check.address == address);
+        let all_failed = self
+            .checks
+            .iter()
+            .all(|(check, _)| has_failed(check.address));
+        if all_failed { failures.next() } else { None }
     }
 }

@@ -29,22 +29,25 @@ pub(crate) struct Selector {
 impl Selector {
     /// Returns up to `count` nodes, each in a different home.
     pub fn select(&mut self, members: &[Member], needs_ipv6: bool, count: usize) -> Vec<NodeName> {
-        let is_usable = |it: &&Member| {
-            let has_family = !needs_ipv6 || it.addresses.iter().any(IpAddr::is_ipv6);
-            it.is_live && it.home.is_some() && has_family
+        let is_usable = |member: &&Member| {
+            let has_family = !needs_ipv6 || member.addresses.iter().any(IpAddr::is_ipv6);
+            member.is_live && member.home.is_some() && has_family
         };
         let mut usable: Vec<&Member> = members.iter().filter(is_usable).collect();
         let start = self.cursor.checked_rem(usable.len()).unwrap_or(0);
         usable.rotate_left(start);
         self.cursor = start + 1;
-        usable.sort_by_key(|it| Some(&it.name) != self.preferred.as_ref());
+        usable.sort_by_key(|member| Some(&member.name) != self.preferred.as_ref());
         let mut chosen: Vec<&Member> = Vec::new();
         for member in usable {
-            if chosen.len() < count && chosen.iter().all(|it| it.home != member.home) {
+            if chosen.len() < count && chosen.iter().all(|other| other.home != member.home) {
                 chosen.push(member);
             }
         }
-        chosen.into_iter().map(|it| it.name.clone()).collect()
+        chosen
+            .into_iter()
+            .map(|member| member.name.clone())
+            .collect()
     }
 }
 

@@ -2,14 +2,16 @@
 //! limits.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_ddns::{Failure, Families, Network, Receipt, Record, Settings, State};
 use hepto_ddns::{Update, Updater, Usage};
 
 /// Below the TTL, so that a change is seen soon after the resolver's cache expires.
-const LOOKUP_INTERVAL: u64 = 10;
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// Age from which a lookup is too old to base an update on.
-const MAX_LOOKUP_AGE: u64 = 30;
+const MAX_LOOKUP_AGE: Duration = Duration::from_secs(30);
 
 /// The result of resolving a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub(crate) struct Name {
     /// The last public record that was found.
     pub record: Option<Record>,
     /// Since when the record has been empty, or has had an address of no known ingress node.
-    pub mismatch_since: Option<u64>,
+    pub mismatch_since: Option<Timestamp>,
 }
 
 /// An updater, and the index of its name.
@@ -46,7 +48,11 @@ impl Slot {
             .updater
             .failure()
             .is_some_and(Failure::may_concern_a_name);
-        self.updater.zone().filter(|_| !is_refused)
+        if is_refused {
+            None
+        } else {
+            self.updater.zone()
+        }
     }
 }
 
@@ -59,9 +65,9 @@ pub(crate) struct Names {
     /// The slots that the running update covers, in order.
     updating: Vec<usize>,
     /// `None` while a lookup is running.
-    next_lookup_at: Option<u64>,
+    next_lookup_at: Option<Timestamp>,
     /// When the resolver last responded; `None` if the last lookup failed.
-    resolved_at: Option<u64>,
+    resolved_at: Option<Timestamp>,
 }
 
 impl Names {
@@ -95,13 +101,13 @@ impl Names {
             slots,
             token_version,
             updating: Vec::new(),
-            next_lookup_at: Some(0),
+            next_lookup_at: Some(Timestamp::EPOCH),
             resolved_at: None,
         }
     }
 
     pub fn states(&self) -> Vec<State> {
-        let states = self.slots.iter().map(|it| it.updater.state());
+        let states = self.slots.iter().map(|slot| slot.updater.state());
         states.cloned().collect()
     }
 
@@ -114,15 +120,15 @@ impl Names {
     }
 
     /// Whether to resolve all names now.
-    pub fn start_lookup(&mut self, now: u64) -> bool {
+    pub fn start_lookup(&mut self, now: Timestamp) -> bool {
         !self.names.is_empty() && self.next_lookup_at.take_if(|at| now >= *at).is_some()
     }
 
-    pub fn on_lookup(&mut self, lookups: Vec<Lookup>, now: u64) {
+    pub fn on_lookup(&mut self, lookups: Vec<Lookup>, now: Timestamp) {
         self.next_lookup_at = Some(now + LOOKUP_INTERVAL);
         self.resolved_at = lookups
             .iter()
-            .any(|it| *it != Lookup::Failed)
+            .any(|lookup| *lookup != Lookup::Failed)
             .then_some(now);
         for (name, lookup) in self.names.iter_mut().zip(lookups) {
             match lookup {
@@ -134,13 +140,13 @@ impl Names {
     }
 
     /// Whether the records are recent. After an outage, another node may have taken over.
-    pub fn is_resolved(&self, now: u64) -> bool {
+    pub fn is_resolved(&self, now: Timestamp) -> bool {
         self.resolved_at.is_some_and(|at| now < at + MAX_LOOKUP_AGE)
     }
 
-    pub fn track_mismatches(&mut self, is_known: impl Fn(IpAddr) -> bool, now: u64) {
+    pub fn track_mismatches(&mut self, is_known: impl Fn(IpAddr) -> bool, now: Timestamp) {
         for name in &mut self.names {
-            let differs = |it: &Record| it.is_empty() || !it.addresses().all(&is_known);
+            let differs = |record: &Record| record.is_empty() || !record.addresses().all(&is_known);
             let since = name.mismatch_since.unwrap_or(now);
             name.mismatch_since = name.record.as_ref().is_some_and(differs).then_some(since);
         }
@@ -148,7 +154,9 @@ impl Names {
 
     /// Makes an update due for each name, unless its record has only the addresses in `own`.
     pub fn invalidate_except(&mut self, own: &[IpAddr]) {
-        let is_own = |it: &Record| !it.is_empty() && it.addresses().all(|it| own.contains(&it));
+        let is_own = |record: &Record| {
+            !record.is_empty() && record.addresses().all(|address| own.contains(&address))
+        };
         for slot in &mut self.slots {
             let record = &self.names[slot.name].record;
             if !record.as_ref().is_some_and(is_own) {
@@ -166,7 +174,7 @@ impl Names {
         network: &Network,
         may_update: bool,
         may_poll_address: bool,
-        now: u64,
+        now: Timestamp,
     ) -> Option<(usize, Settings, Update)> {
         for slot in &mut self.slots {
             slot.updater.set_address_polling(may_poll_address);
@@ -200,7 +208,7 @@ impl Names {
     }
 
     /// Takes the result of the running update.
-    pub fn on_update(&mut self, update: Update, result: &Result<Receipt, Failure>, now: u64) {
+    pub fn on_update(&mut self, update: Update, result: &Result<Receipt, Failure>, now: Timestamp) {
         let batch = std::mem::take(&mut self.updating);
         // One bad name fails a whole request, and so do names of several zones.
         let may_blame_a_name = result.as_ref().is_err_and(Failure::may_concern_a_name);
@@ -231,17 +239,17 @@ impl Names {
     }
 
     /// A demanded delay applies to all names. A rejection does not: OVH has credentials per name.
-    fn throttled_until(&self) -> u64 {
+    fn throttled_until(&self) -> Timestamp {
         let times = self.slots.iter().map(|slot| slot.updater.throttled_until());
-        times.max().unwrap_or(0)
+        times.max().unwrap_or_default()
     }
 
     /// The use of each rate limit, starting with that of the first name.
-    pub fn usage(&self, now: u64) -> Vec<Usage> {
+    pub fn usage(&self, now: Timestamp) -> Vec<Usage> {
         let mut usages: Vec<Usage> = Vec::new();
         for slot in &self.slots {
             let mut usage = slot.updater.usage(now);
-            usage.retry_after = self.throttled_until().saturating_sub(now);
+            usage.retry_after = self.throttled_until().duration_since(now).into();
             // The names of a zone are in the same requests.
             if usages.iter().all(|other| other.bucket != usage.bucket) {
                 usages.push(usage);
@@ -251,7 +259,7 @@ impl Names {
     }
 
     /// This node's use of the first name's zone, if the limit is per zone.
-    pub fn zone_usage(&self, node_name: Option<&Usage>, now: u64) -> Option<Usage> {
+    pub fn zone_usage(&self, node_name: Option<&Usage>, now: Timestamp) -> Option<Usage> {
         let first = &self.slots.first()?.updater;
         first.zone()?;
         let mut usage = self.usage(now).into_iter().next()?;
@@ -262,7 +270,7 @@ impl Names {
     }
 
     /// Takes the usage of the provider's other clients.
-    pub fn set_shared_usage(&mut self, others: &[Usage], now: u64) {
+    pub fn set_shared_usage(&mut self, others: &[Usage], now: Timestamp) {
         for slot in &mut self.slots {
             slot.updater.set_shared_usage(others, now);
         }
@@ -270,18 +278,19 @@ impl Names {
 
     /// The updater of the first name's preferred family.
     fn primary(&self) -> Option<&Updater> {
-        let mut updaters = self.slots.iter().map(|it| &it.updater);
-        updaters.find(|it| it.has_address())
+        let mut updaters = self.slots.iter().map(|slot| &slot.updater);
+        updaters.find(|updater| updater.has_address())
     }
 
     /// The time from which the provider's limits permit an update of the first name; `None` if
     /// there is nothing to publish.
-    pub fn blocked_until(&self) -> Option<u64> {
+    pub fn blocked_until(&self) -> Option<Timestamp> {
         Some(self.primary()?.blocked_until().max(self.throttled_until()))
     }
 
     /// Whether the last update of the first name failed.
     pub fn has_failed(&self) -> bool {
-        self.primary().is_some_and(|it| it.failure().is_some())
+        self.primary()
+            .is_some_and(|updater| updater.failure().is_some())
     }
 }

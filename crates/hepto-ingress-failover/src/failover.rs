@@ -17,9 +17,10 @@ mod outage_detection;
 mod tenure;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
-use hepto_base::Backoff;
 use hepto_base::name::NodeName;
+use hepto_base::{Backoff, Seconds, Timestamp};
 use hepto_ddns::{Record, Target, next_delay};
 use serde::{Deserialize, Serialize};
 
@@ -32,23 +33,23 @@ use outage_detection::Monitor;
 use tenure::{Tenure, is_same_home};
 
 /// With a TTL of 60 s, visitors are back within 150 s even if two better standbys do not act.
-const TAKEOVER_DELAY: u64 = 45;
+const TAKEOVER_DELAY: Duration = Duration::from_secs(45);
 /// If the active node reports its own failure, or the name has no record.
-const SHORT_TAKEOVER_DELAY: u64 = 15;
+const SHORT_TAKEOVER_DELAY: Duration = Duration::from_secs(15);
 /// A connected node that has missed three announcements is no longer an ingress node.
-const WITHDRAWAL_TIMEOUT: u64 = 35;
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(35);
 /// Added for each standby with a higher priority, so that its announcement arrives first.
-const RANK_DELAY: u64 = 12;
+const RANK_DELAY: Duration = Duration::from_secs(12);
 /// The checks for a takeover start this long before the provider permits its update.
-const PREPARATION_TIME: u64 = 60;
+const PREPARATION_TIME: Duration = Duration::from_secs(60);
 const HOLD_DOWN: Backoff = Backoff::from_secs(1800, 86_400);
 /// After a longer gap between lookups, a change says nothing about whether its writer is alive.
-const MAX_LOOKUP_GAP: u64 = 180;
+const MAX_LOOKUP_GAP: Duration = Duration::from_secs(180);
 /// Limits the moves that an intermittent partition causes.
 const MAX_TAKEOVERS: usize = 3;
-const TAKEOVER_WINDOW: u64 = 3600;
+const TAKEOVER_WINDOW: Duration = Duration::from_hours(1);
 /// Time after losing contact with a standby in which its takeover would have become visible.
-const TAKEOVER_VISIBLE_TIME: u64 = 300;
+const TAKEOVER_VISIBLE_TIME: Duration = Duration::from_secs(300);
 
 /// The state that must survive a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,11 +59,11 @@ pub(crate) struct State {
     tenure: Option<Tenure>,
     /// The last record that was not empty.
     record: Option<Record>,
-    hold_down_until: u64,
+    hold_down_until: Timestamp,
     /// Length of the last hold-down; 0 once the record was seen served.
-    hold_down: u64,
+    hold_down: Seconds,
     /// Times of the last takeovers, oldest first.
-    takeovers: [Option<u64>; MAX_TAKEOVERS],
+    takeovers: [Option<Timestamp>; MAX_TAKEOVERS],
     /// Whether another ingress node has ever announced itself.
     has_peer: bool,
 }
@@ -76,7 +77,7 @@ pub(crate) struct Context<'a> {
     pub peers: &'a Peers,
     pub is_resolved: bool,
     /// When the provider's limits permit an update; `None` if there is nothing to publish.
-    pub blocked_until: Option<u64>,
+    pub blocked_until: Option<Timestamp>,
 }
 
 /// The result of [`Failover::poll`].
@@ -97,21 +98,21 @@ pub(crate) struct Failover {
     state: State,
     pub monitor: Monitor,
     is_taking_over: bool,
-    looked_up_at: Option<u64>,
+    looked_up_at: Option<Timestamp>,
     /// When this node last updated the first name in a tenure that an announcement has ended.
-    yielded_update_at: Option<u64>,
+    yielded_update_at: Option<Timestamp>,
     /// The addresses of the active peer, or of one that wrote at the same time as this active node.
     announced: Vec<IpAddr>,
     /// The active peer, and when it last announced itself or was offline.
-    active_peer: Option<(NodeName, u64)>,
+    active_peer: Option<(NodeName, Timestamp)>,
     /// When a peer last announced itself, or else when this node started.
-    contact_at: u64,
+    contact_at: Timestamp,
     /// The last time that a takeover was not due, or that the provider's limits forbade it.
-    unready_at: u64,
+    unready_at: Timestamp,
 }
 
 impl Failover {
-    pub fn new(name: &NodeName, state: State, now: u64) -> Self {
+    pub fn new(name: &NodeName, state: State, now: Timestamp) -> Self {
         Failover {
             name: name.clone(),
             state,
@@ -126,7 +127,7 @@ impl Failover {
         }
     }
 
-    pub fn poll(&mut self, context: &Context<'_>, now: u64) -> Decision {
+    pub fn poll(&mut self, context: &Context<'_>, now: Timestamp) -> Decision {
         let Context { offer, record, .. } = *context;
         let was_taking_over = std::mem::take(&mut self.is_taking_over);
         let has_withdrawn = self.poll_withdrawal(context.members, now);
@@ -135,7 +136,7 @@ impl Failover {
             return Decision::default();
         }
         let rank_delay = RANK_DELAY * context.peers.rank(&self.name, offer.priority());
-        if let Some(record) = record.filter(|it| points_to(it, offer)) {
+        if let Some(record) = record.filter(|record| points_to(record, offer)) {
             // Checks could not tell more, and would need hairpin NAT. A peer in the same home may
             // be active, so wait for its announcements, several of which may be lost.
             self.monitor.cancel();
@@ -152,14 +153,16 @@ impl Failover {
         }
         let may_take_over = self.may_take_over(context.blocked_until, now);
         // A name that works only over IPv6 is worth a move to a node with IPv4.
-        let is_relevant = |it: &IpAddr| it.is_ipv4() || !offer.is_ipv4_verified;
+        let is_relevant = |address: &IpAddr| address.is_ipv4() || !offer.is_ipv4_verified;
         let addresses = record.into_iter().flat_map(Record::addresses);
         let addresses: Vec<IpAddr> = addresses.filter(is_relevant).collect();
         if self.monitor.finish_round(now) {
             self.end_hold_down();
         }
-        let checks = (self.monitor).start_round(&addresses, context.members, may_take_over, now);
-        let is_certain = context.peers.active().any(|it| !is_working(it, offer))
+        let checks = self
+            .monitor
+            .start_round(&addresses, context.members, may_take_over, now);
+        let is_certain = context.peers.active().any(|peer| !is_working(peer, offer))
             || record.is_some_and(Record::is_empty);
         let delay = if is_certain {
             SHORT_TAKEOVER_DELAY
@@ -188,7 +191,7 @@ impl Failover {
     }
 
     /// Returns whether the active peer is no longer an ingress node; `None` if it is not connected.
-    fn poll_withdrawal(&mut self, members: &[Member], now: u64) -> Option<bool> {
+    fn poll_withdrawal(&mut self, members: &[Member], now: Timestamp) -> Option<bool> {
         let (name, since) = self.active_peer.as_mut()?;
         let is_connected = |member: &Member| member.is_live && member.name == *name;
         if !members.iter().any(is_connected) {
@@ -205,7 +208,7 @@ impl Failover {
         peer: &Announcement,
         offer: &Offer,
         is_serving: bool,
-        now: u64,
+        now: Timestamp,
     ) {
         self.state.has_peer = true;
         self.contact_at = now;
@@ -230,7 +233,12 @@ impl Failover {
         self.active_peer = Some((from.clone(), now));
         self.announced.clone_from(&peer.addresses);
         // An active peer may not have seen a takeover yet, so its word alone is not enough.
-        if (self.state.record.as_ref()).is_some_and(|it| self.is_announced(it)) {
+        if self
+            .state
+            .record
+            .as_ref()
+            .is_some_and(|record| self.is_announced(record))
+        {
             self.end_hold_down();
         }
         if is_working(peer, offer) {
@@ -239,20 +247,27 @@ impl Failover {
     }
 
     /// Takes the record of the first name.
-    pub fn on_record(&mut self, record: &Record, offer: &Offer, now: u64) {
+    pub fn on_record(&mut self, record: &Record, offer: &Offer, now: Timestamp) {
         // No node publishes an empty record, but a resolver's failure can look like one.
         if record.is_empty() {
             return;
         }
-        let is_witnessed =
-            (self.looked_up_at.replace(now)).is_some_and(|at| now <= at + MAX_LOOKUP_GAP);
+        let is_witnessed = self
+            .looked_up_at
+            .replace(now)
+            .is_some_and(|at| now <= at + MAX_LOOKUP_GAP);
         let previous = self.state.record.replace(record.clone());
         let has_moved = match &mut self.state.tenure {
             Some(tenure) => !tenure.on_record(record, offer, now),
-            None => previous.is_none_or(|it| !is_same_home(record, &it)),
+            None => previous.is_none_or(|previous| !is_same_home(record, &previous)),
         };
         if !has_moved {
-            if (self.state.tenure.as_ref()).is_some_and(|it| !it.is_propagating(now)) {
+            if self
+                .state
+                .tenure
+                .as_ref()
+                .is_some_and(|tenure| !tenure.is_propagating(now))
+            {
                 self.announced.clear();
             }
             return;
@@ -265,7 +280,7 @@ impl Failover {
             if now >= state.hold_down_until {
                 state.hold_down = next_delay(HOLD_DOWN, state.hold_down);
             }
-            state.hold_down_until = now + state.hold_down;
+            state.hold_down_until = now + state.hold_down.duration();
         }
     }
 
@@ -276,7 +291,7 @@ impl Failover {
         target: Target,
         named: Option<Ipv4Addr>,
         offer: &Offer,
-        now: u64,
+        now: Timestamp,
     ) {
         let state = &mut self.state;
         if state.tenure.is_none() {
@@ -293,29 +308,30 @@ impl Failover {
 
     fn is_announced(&self, record: &Record) -> bool {
         let first = record.addresses().next();
-        first.is_some_and(|it| self.announced.contains(&it))
+        first.is_some_and(|address| self.announced.contains(&address))
     }
 
     fn end_hold_down(&mut self) {
-        self.state.hold_down_until = 0;
-        self.state.hold_down = 0;
+        self.state.hold_down_until = Timestamp::EPOCH;
+        self.state.hold_down = Seconds(0);
     }
 
     /// Whether this node could take over now or soon. See [`Context::blocked_until`].
-    pub fn may_take_over(&self, blocked_until: Option<u64>, now: u64) -> bool {
+    pub fn may_take_over(&self, blocked_until: Option<Timestamp>, now: Timestamp) -> bool {
         blocked_until.is_some_and(|at| at <= now + PREPARATION_TIME)
             && self.delayed_until(now).is_none()
     }
 
     /// The end of the time in which this node does not take over.
-    pub fn delayed_until(&self, now: u64) -> Option<u64> {
-        let window_end = self.state.takeovers[0].map_or(0, |at| at + TAKEOVER_WINDOW);
+    pub fn delayed_until(&self, now: Timestamp) -> Option<Timestamp> {
+        let window_end =
+            self.state.takeovers[0].map_or(Timestamp::EPOCH, |at| at + TAKEOVER_WINDOW);
         Some(window_end.max(self.state.hold_down_until)).filter(|at| now < *at)
     }
 
     /// Whether the active node may send updates only to learn if its NAT's address has changed.
     /// Early in a partition, they would undo a takeover that this node has not seen yet.
-    pub fn may_poll_address(&self, now: u64) -> bool {
+    pub fn may_poll_address(&self, now: Timestamp) -> bool {
         !self.state.has_peer || now >= self.contact_at + TAKEOVER_VISIBLE_TIME
     }
 
@@ -328,12 +344,12 @@ impl Failover {
     }
 
     /// Whether this standby has had no sign of the record for longer than a takeover needs.
-    pub fn is_unserved(&self, now: u64) -> bool {
+    pub fn is_unserved(&self, now: Timestamp) -> bool {
         !self.is_active() && self.monitor.unserved_time(now) >= 2 * TAKEOVER_DELAY
     }
 
     /// Whether this standby would take over if it could serve a site.
-    pub fn is_waiting_for_a_site(&self, now: u64) -> bool {
+    pub fn is_waiting_for_a_site(&self, now: Timestamp) -> bool {
         self.is_unserved(now) && !self.is_taking_over && !self.monitor.serves_a_site()
     }
 
@@ -342,10 +358,10 @@ impl Failover {
         self.state.tenure.iter().flat_map(Tenure::addresses)
     }
 
-    pub fn update_age(&self, now: u64) -> Option<u64> {
+    pub fn update_age(&self, now: Timestamp) -> Option<Seconds> {
         let tenure = self.state.tenure.as_ref();
         let updated_at = tenure.map_or(self.yielded_update_at, Tenure::updated_at);
-        updated_at.map(|at| now.saturating_sub(at))
+        updated_at.map(|at| now.duration_since(at).into())
     }
 
     pub fn state(&self) -> &State {
@@ -363,9 +379,11 @@ fn is_working(peer: &Announcement, offer: &Offer) -> bool {
 pub(crate) fn points_to(record: &Record, offer: &Offer) -> bool {
     let knows_ipv4 = offer.has_ipv4 && offer.addresses.iter().any(IpAddr::is_ipv4);
     let by_ipv4 = knows_ipv4 && !record.ipv4.is_empty();
-    let addresses = record.addresses().filter(|it| it.is_ipv4() == by_ipv4);
+    let addresses = record
+        .addresses()
+        .filter(|address| address.is_ipv4() == by_ipv4);
     let mut addresses = addresses.peekable();
     (by_ipv4 || offer.has_ipv6)
         && addresses.peek().is_some()
-        && addresses.all(|it| offer.addresses.contains(&it))
+        && addresses.all(|address| offer.addresses.contains(&address))
 }

@@ -1,7 +1,9 @@
 //! This node's own health: its ingress controller, and which addresses it may publish.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_ddns::{Families, Ipv4, Network};
 
 use crate::check_round::Check;
@@ -9,11 +11,11 @@ use crate::checker_selection::Member;
 use crate::message::CheckResult;
 use crate::reachability::{Reachability, Verdict};
 
-const LOCAL_CHECK_INTERVAL: u64 = 10;
+const LOCAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Consecutive failed local checks after which the controller counts as down.
 const FAILURE_THRESHOLD: u32 = 3;
 /// Time that the first checks get before an unchecked address may be published.
-const FIRST_CHECK_TIME: u64 = 25;
+const FIRST_CHECK_TIME: Duration = Duration::from_secs(25);
 
 /// What this node can offer to visitors.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,10 +46,10 @@ pub(crate) struct Health {
     pub network: Network,
     pub is_behind_cgnat: bool,
     /// Since when the controller has been up.
-    up_since: Option<u64>,
+    up_since: Option<Timestamp>,
     /// The result of the last local check, and the number of consecutive failures.
     local: Option<(CheckResult, u32)>,
-    next_local_check_at: u64,
+    next_local_check_at: Timestamp,
 }
 
 impl Health {
@@ -60,7 +62,7 @@ impl Health {
     }
 
     /// Whether to start a check of the local controller.
-    pub fn start_local_check(&mut self, now: u64) -> bool {
+    pub fn start_local_check(&mut self, now: Timestamp) -> bool {
         let is_due = now >= self.next_local_check_at;
         if is_due {
             self.next_local_check_at = now + LOCAL_CHECK_INTERVAL;
@@ -68,10 +70,13 @@ impl Health {
         is_due
     }
 
-    pub fn on_local_check(&mut self, result: CheckResult, now: u64) {
+    pub fn on_local_check(&mut self, result: CheckResult, now: Timestamp) {
         let failures = match result {
             CheckResult::Reachable => 0,
-            _ => self.local.map_or(0, |it| it.1).saturating_add(1),
+            _ => self
+                .local
+                .map_or(0, |(_, failures)| failures)
+                .saturating_add(1),
         };
         self.local = Some((result, failures));
         match failures {
@@ -87,34 +92,49 @@ impl Health {
         (failures >= FAILURE_THRESHOLD).then_some(result)
     }
 
-    /// Whether the controller has been up for this many seconds.
-    pub fn has_been_up_for(&self, time: u64, now: u64) -> bool {
+    /// Whether the controller has been up for this long.
+    pub fn has_been_up_for(&self, time: Duration, now: Timestamp) -> bool {
         self.up_since.is_some_and(|since| now >= since + time)
     }
 
     /// Returns the external checks to start. `published` is the IPv4 address that the provider saw.
-    pub fn poll(&mut self, published: Option<IpAddr>, members: &[Member], now: u64) -> Vec<Check> {
+    pub fn poll(
+        &mut self,
+        published: Option<IpAddr>,
+        members: &[Member],
+        now: Timestamp,
+    ) -> Vec<Check> {
         let mut ipv4: Vec<IpAddr> = match self.network.ipv4 {
             Some(Ipv4::Address(address)) => vec![address.into()],
             Some(Ipv4::Source) => {
-                let reported = self.network.reported.iter().map(|it| IpAddr::V4(*it));
+                let reported = self
+                    .network
+                    .reported
+                    .iter()
+                    .map(|address| IpAddr::V4(*address));
                 reported.chain(published).collect()
             }
             None => Vec::new(),
         };
         let known = &self.ipv4.candidates;
-        let is_unreported = |it: &IpAddr| ipv4.iter().filter(|other| *other == it).count() == 1;
-        if published
-            .is_some_and(|it| !known.is_empty() && !known.contains(&it) && is_unreported(&it))
-        {
+        let is_unreported =
+            |address: &IpAddr| ipv4.iter().filter(|other| *other == address).count() == 1;
+        if published.is_some_and(|address| {
+            !known.is_empty() && !known.contains(&address) && is_unreported(&address)
+        }) {
             // The peers' observation is outdated, so its failure says nothing about the new address.
             self.ipv4
                 .verdict
-                .take_if(|it| it.result != CheckResult::Reachable);
+                .take_if(|verdict| verdict.result != CheckResult::Reachable);
         }
         ipv4.sort_unstable();
         ipv4.dedup();
-        let ipv6 = self.network.ipv6.iter().map(|it| IpAddr::V6(*it)).collect();
+        let ipv6 = self
+            .network
+            .ipv6
+            .iter()
+            .map(|address| IpAddr::V6(*address))
+            .collect();
         let is_up = self.local.is_some_and(|(_, failures)| failures == 0);
         let mut checks = self.ipv4.poll(ipv4, members, is_up, now);
         checks.extend(self.ipv6.poll(ipv6, members, is_up, now));
@@ -128,7 +148,8 @@ impl Health {
 
     /// Behind CGNAT an earlier success counts only for the same address.
     pub fn is_ipv4_verified(&self) -> bool {
-        let is_valid = |it: IpAddr| !self.is_behind_cgnat || self.ipv4.candidates.contains(&it);
+        let is_valid =
+            |address: IpAddr| !self.is_behind_cgnat || self.ipv4.candidates.contains(&address);
         self.ipv4.verified().is_some_and(is_valid)
     }
 
@@ -141,13 +162,13 @@ impl Health {
     }
 
     /// `supported` are the families that the provider can update.
-    pub fn offer(&self, supported: Families, now: u64) -> Offer {
+    pub fn offer(&self, supported: Families, now: Timestamp) -> Offer {
         let mut addresses = self.ipv4.candidates.clone();
         if addresses.is_empty() {
             // Peers' observations expire during a partition.
             addresses.extend(self.ipv4.verified());
         }
-        addresses.extend(self.network.ipv6.iter().map(|it| IpAddr::V6(*it)));
+        addresses.extend(self.network.ipv6.iter().map(|address| IpAddr::V6(*address)));
         let is_up = self.up_since.is_some();
         let can_ipv4 = is_up && supported.ipv4 && self.network.ipv4.is_some();
         let can_ipv6 = is_up && supported.ipv6 && !self.network.ipv6.is_empty();
@@ -169,8 +190,12 @@ impl Health {
     /// The network, reduced to the addresses in `offer`.
     pub fn publishable(&self, offer: &Offer) -> Network {
         let mut network = self.network.clone();
-        network.ipv4 = network.ipv4.filter(|_| offer.has_ipv4);
-        network.ipv6.retain(|_| offer.has_ipv6);
+        if !offer.has_ipv4 {
+            network.ipv4 = None;
+        }
+        if !offer.has_ipv6 {
+            network.ipv6.clear();
+        }
         if let Some(IpAddr::V6(verified)) = self.ipv6.verified()
             && network.ipv6.contains(&verified)
         {

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_ddns::{Failure, Network, Receipt, Settings, Update, Usage};
 use hepto_diagnostic::Diagnostic;
@@ -98,12 +99,13 @@ pub struct Ingress {
 
 impl Ingress {
     /// Creates the state machine of the node `name` from its saved state.
-    pub fn new(name: &NodeName, setup: &Setup, mut state: State, now: u64) -> Self {
+    pub fn new(name: &NodeName, setup: &Setup, mut state: State, now: Timestamp) -> Self {
         let provider = setup.provider.as_ref();
         let endpoint = provider.map(|settings| format!(" {}", settings.state_key()));
         let dns_settings = setup.names.join(",") + &endpoint.unwrap_or_default();
         if state.dns_settings != dns_settings {
-            (state.failover, state.updaters) = Default::default();
+            state.failover = failover::State::default();
+            state.updaters.clear();
         }
         Ingress {
             check_id: setup.check_id.clone(),
@@ -117,44 +119,60 @@ impl Ingress {
     }
 
     /// Returns the actions that are due.
-    pub fn poll(&mut self, inputs: &Inputs, now: u64) -> Vec<Action> {
+    pub fn poll(&mut self, inputs: &Inputs, now: Timestamp) -> Vec<Action> {
         let mut actions = Vec::new();
         self.peers.expire(now);
         self.health.network.clone_from(&inputs.network);
         self.health.is_behind_cgnat = inputs.is_behind_cgnat;
         let published = self.failover.published().find(IpAddr::is_ipv4);
         let checks = self.health.poll(published, &inputs.members, now);
-        actions.extend(checks.into_iter().map(|it| self.check_action(it)));
+        actions.extend(checks.into_iter().map(|check| self.check_action(check)));
         if self.health.start_local_check(now) {
             actions.push(Action::CheckLocal);
         }
-        actions.extend(self.names.start_lookup(now).then_some(Action::Lookup));
+        if self.names.start_lookup(now) {
+            actions.push(Action::Lookup);
+        }
         self.offer = self.health.offer(self.names.families(), now);
-        let others = self.peers.usage(now).chain(inputs.node_name.clone());
-        self.names.set_shared_usage(&Vec::from_iter(others), now);
+        let mut others = self.peers.usage(now);
+        others.extend(inputs.node_name.clone());
+        self.names.set_shared_usage(&others, now);
         self.poll_dns(&inputs.members, &mut actions, now);
         let announcement = self.announcement(inputs, now);
         if self.peers.start_announcement(&announcement, now) {
             let message = Message::Announce(announcement);
-            let live = inputs.members.iter().filter(|it| it.is_live);
-            actions.extend(live.map(|it| Action::Send(it.name.clone(), message.clone())));
+            let live = inputs.members.iter().filter(|member| member.is_live);
+            actions.extend(live.map(|member| Action::Send(member.name.clone(), message.clone())));
         }
         actions
     }
 
-    fn poll_dns(&mut self, members: &[Member], actions: &mut Vec<Action>, now: u64) {
+    fn poll_dns(&mut self, members: &[Member], actions: &mut Vec<Action>, now: Timestamp) {
         let context = Context {
             offer: &self.offer,
-            record: self.names.names.first().and_then(|it| it.record.as_ref()),
+            record: self
+                .names
+                .names
+                .first()
+                .and_then(|name| name.record.as_ref()),
             members,
             peers: &self.peers,
             is_resolved: self.names.is_resolved(now),
             blocked_until: self.names.blocked_until(),
         };
         let decision = self.failover.poll(&context, now);
-        actions.extend(decision.checks.into_iter().map(|it| self.check_action(it)));
-        actions.extend(decision.checks_provider.then_some(Action::CheckProvider));
-        actions.extend(decision.checks_sites.then_some(Action::CheckSites));
+        actions.extend(
+            decision
+                .checks
+                .into_iter()
+                .map(|check| self.check_action(check)),
+        );
+        if decision.checks_provider {
+            actions.push(Action::CheckProvider);
+        }
+        if decision.checks_sites {
+            actions.push(Action::CheckSites);
+        }
         if decision.starts_takeover {
             self.names.invalidate_except(&[]);
         } else if decision.has_adopted {
@@ -177,7 +195,8 @@ impl Ingress {
         }
         let is_ipv4_unknown =
             self.health.network.ipv4.is_some() && !known.iter().any(IpAddr::is_ipv4);
-        let is_known = |it: IpAddr| known.contains(&it) || (it.is_ipv4() && is_ipv4_unknown);
+        let is_known =
+            |address: IpAddr| known.contains(&address) || (address.is_ipv4() && is_ipv4_unknown);
         self.names.track_mismatches(is_known, now);
     }
 
@@ -206,13 +225,18 @@ impl Ingress {
     }
 
     fn is_serving(&self) -> bool {
-        let record = self.names.names.first().and_then(|it| it.record.as_ref());
+        let record = self
+            .names
+            .names
+            .first()
+            .and_then(|name| name.record.as_ref());
         self.failover.is_active()
             && !self.offer.is_empty()
-            && (!self.names.has_failed() || record.is_some_and(|it| points_to(it, &self.offer)))
+            && (!self.names.has_failed()
+                || record.is_some_and(|record| points_to(record, &self.offer)))
     }
 
-    fn announcement(&self, inputs: &Inputs, now: u64) -> Announcement {
+    fn announcement(&self, inputs: &Inputs, now: Timestamp) -> Announcement {
         let can_take_over = self.failover.may_take_over(self.names.blocked_until(), now);
         Announcement {
             addresses: self.addresses(),
@@ -230,11 +254,12 @@ impl Ingress {
     }
 
     /// Takes a message from the node `from`. Requests are for the [`Checker`](crate::Checker).
-    pub fn on_message(&mut self, from: &NodeName, message: Message, now: u64) {
+    pub fn on_message(&mut self, from: &NodeName, message: Message, now: Timestamp) {
         match message {
             Message::Announce(peer) => {
                 let is_serving = self.is_serving();
-                (self.failover).on_announcement(from, &peer, &self.offer, is_serving, now);
+                self.failover
+                    .on_announcement(from, &peer, &self.offer, is_serving, now);
                 self.peers.on_announcement(from, peer, now);
             }
             Message::Response(CheckResponse { address, result }) => {
@@ -248,7 +273,7 @@ impl Ingress {
     }
 
     /// Takes the result of [`Action::CheckLocal`].
-    pub fn on_local_check(&mut self, result: CheckResult, now: u64) {
+    pub fn on_local_check(&mut self, result: CheckResult, now: Timestamp) {
         self.health.on_local_check(result, now);
     }
 
@@ -270,7 +295,7 @@ impl Ingress {
     }
 
     /// Takes the result of [`Action::Lookup`], in the order of the names.
-    pub fn on_lookup(&mut self, lookups: Vec<Lookup>, now: u64) {
+    pub fn on_lookup(&mut self, lookups: Vec<Lookup>, now: Timestamp) {
         if let Some(Lookup::Found(record)) = lookups.first() {
             self.failover.on_record(record, &self.offer, now);
         }
@@ -283,18 +308,19 @@ impl Ingress {
         slot: usize,
         update: Update,
         result: Result<Receipt, Failure>,
-        now: u64,
+        now: Timestamp,
     ) {
         if let Ok(receipt) = result {
             let named = receipt.ipv4();
             let is_first_name = self.names.slots[slot].name == 0;
-            (self.failover).on_update(is_first_name, update.target, named, &self.offer, now);
+            self.failover
+                .on_update(is_first_name, update.target, named, &self.offer, now);
         }
         self.names.on_update(update, &result, now);
     }
 
     /// The use of the provider's rate limits by the names, and by the other ingress nodes.
-    pub fn usage(&self, now: u64) -> Vec<Usage> {
+    pub fn usage(&self, now: Timestamp) -> Vec<Usage> {
         let mut usages = self.names.usage(now);
         usages.extend(self.peers.usage(now));
         usages
@@ -312,7 +338,7 @@ impl Ingress {
     }
 
     /// What a visitor gets over IPv4 and over IPv6.
-    pub fn families(&self, now: u64) -> [ReachabilityStatus; 2] {
+    pub fn families(&self, now: Timestamp) -> [ReachabilityStatus; 2] {
         diagnosis::families(&self.health, now)
     }
 
@@ -332,12 +358,12 @@ impl Ingress {
     }
 
     /// The names and their records.
-    pub fn names(&self, now: u64) -> Vec<DnsNameStatus> {
+    pub fn names(&self, now: Timestamp) -> Vec<DnsNameStatus> {
         diagnosis::names(&self.names, &self.valid_addresses(), now)
     }
 
     /// The current problems, each with its cause and its fix.
-    pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
+    pub fn problems(&self, now: Timestamp) -> Vec<Diagnostic> {
         let own = self.valid_addresses();
         let dns = diagnosis::dns_problems(&self.names, &self.failover, &self.offer, &own, now);
         [diagnosis::health_problems(&self.health, now), dns].concat()

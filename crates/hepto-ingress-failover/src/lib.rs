@@ -4,7 +4,7 @@
 //! machines: the caller supplies the time, delivers [`Message`]s over the overlay and performs the
 //! [`Action`]s. Nothing here does I/O or needs a master.
 //!
-//! All times are seconds on a clock that never goes back, also across restarts. Clocks of different
+//! All times are on a clock that never goes back, also across restarts. Clocks of different
 //! nodes are never compared.
 
 mod announcements;

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use hepto_base::Seconds;
 use hepto_ddns::Usage;
 use hepto_rpc::Request;
 use hepto_rpc::access::{self, Rule};
@@ -44,7 +45,7 @@ pub struct Announcement {
     pub priority: u8,
     /// Seconds since the sender last updated the first name. A node that has stepped down after a
     /// peer's announcement still sends it, so that the peer detects simultaneous updates.
-    pub update_age: Option<u64>,
+    pub update_age: Option<Seconds>,
     /// The node's use of the first name's zone, if the provider's rate limit is per zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<Usage>,
@@ -141,11 +142,11 @@ mod tests {
         let announce = |count| {
             Message::Announce(Announcement {
                 addresses: vec![Ipv6Addr::from_bits(u128::MAX).into(); count],
-                update_age: Some(u64::MAX),
+                update_age: Some(Seconds(u64::MAX)),
                 zone: Some(Usage {
                     bucket: "a".repeat(253),
-                    request_ages: vec![124; 4],
-                    retry_after: 86_401,
+                    request_ages: vec![Seconds(124); 4],
+                    retry_after: Seconds(86_401),
                 }),
                 ..Announcement::default()
             })

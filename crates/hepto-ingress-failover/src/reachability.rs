@@ -1,7 +1,9 @@
 //! Tracks whether this node is reachable from other homes in one address family.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -9,16 +11,16 @@ use crate::check_round::{Check, Round};
 use crate::checker_selection::{Member, Selector};
 use crate::message::CheckResult;
 
-const CHECK_INTERVAL: u64 = 20;
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// Interval after a round that neither succeeded nor confirmed a known failure.
-const RETRY_INTERVAL: u64 = 10;
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Consecutive failed rounds after which the family counts as unreachable.
 const FAILURE_THRESHOLD: u32 = 3;
 /// Checkers in a round that follows an unsuccessful one.
 const MAX_CHECKERS: usize = 3;
 const MAX_CANDIDATES: usize = 3;
 /// Age from which a result is no longer reported as current.
-const MAX_RESULT_AGE: u64 = 90;
+const MAX_RESULT_AGE: Duration = Duration::from_secs(90);
 
 /// The last conclusive result. It stays valid while no checker is online, also across restarts:
 /// with two homes, a takeover is needed exactly when the only checker is offline.
@@ -37,11 +39,11 @@ pub(crate) struct Reachability {
     /// Consecutive failed rounds.
     pub failures: u32,
     /// End of the last round that succeeded or failed.
-    checked_at: Option<u64>,
+    checked_at: Option<Timestamp>,
     has_last_succeeded: bool,
     round: Option<Round>,
-    started_at: u64,
-    next_round_at: u64,
+    started_at: Timestamp,
+    next_round_at: Timestamp,
     selector: Selector,
 }
 
@@ -60,7 +62,7 @@ impl Reachability {
         mut candidates: Vec<IpAddr>,
         members: &[Member],
         is_controller_up: bool,
-        now: u64,
+        now: Timestamp,
     ) -> Vec<Check> {
         candidates.truncate(MAX_CANDIDATES);
         if candidates != self.candidates {
@@ -74,7 +76,7 @@ impl Reachability {
             self.failures = 0;
             return Vec::new();
         }
-        if let Some(round) = self.round.take_if(|it| it.is_finished(now)) {
+        if let Some(round) = self.round.take_if(|round| round.is_finished(now)) {
             self.finish(&round, now);
         }
         if self.round.is_some() || now < self.next_round_at || self.candidates.is_empty() {
@@ -85,7 +87,9 @@ impl Reachability {
         } else {
             MAX_CHECKERS
         };
-        let checkers = (self.selector).select(members, self.candidates[0].is_ipv6(), count);
+        let checkers = self
+            .selector
+            .select(members, self.candidates[0].is_ipv6(), count);
         if checkers.is_empty() {
             return Vec::new();
         }
@@ -101,8 +105,8 @@ impl Reachability {
         }
     }
 
-    fn finish(&mut self, round: &Round, now: u64) {
-        let success = round.success().map(|it| (it, CheckResult::Reachable));
+    fn finish(&mut self, round: &Round, now: Timestamp) {
+        let success = round.success().map(|check| (check, CheckResult::Reachable));
         self.has_last_succeeded = success.is_some();
         self.next_round_at = self.started_at + RETRY_INTERVAL;
         let Some((check, result)) = success.or_else(|| round.failure()) else {
@@ -137,7 +141,7 @@ impl Reachability {
     }
 
     /// Whether a checker has recently returned a result.
-    pub fn is_current(&self, now: u64) -> bool {
+    pub fn is_current(&self, now: Timestamp) -> bool {
         self.checked_at.is_some_and(|at| now < at + MAX_RESULT_AGE)
     }
 

@@ -5,23 +5,27 @@
 //! otherwise learn of each other from `Retry-After`. Requests that can wait leave one of the two
 //! for a takeover.
 
+use std::time::Duration;
+
+use hepto_base::{Seconds, Timestamp};
+
 use super::{SETTLE_TIME, Updater};
 use crate::retry::Failure;
 use crate::settings::{Settings, is_in_zone};
 use crate::shared_rate_limit::Usage;
 
 /// At most two updates start within this window.
-const RATE_WINDOW: u64 = 125;
+const RATE_WINDOW: Duration = Duration::from_secs(125);
 /// The outage that isolates a node may also cause a takeover, which is done after this time.
-const TAKEOVER_TIME: u64 = 75;
+const TAKEOVER_TIME: Duration = Duration::from_secs(75);
 
 /// A rate limit, and what is known of its other clients.
 #[derive(Debug, Default)]
 pub(super) struct SharedLimit {
     /// See [`Usage::bucket`].
     bucket: String,
-    request_times: Vec<u64>,
-    retry_at: u64,
+    request_times: Vec<Timestamp>,
+    retry_at: Timestamp,
     /// The zone has ingress names, and this is not one of them.
     is_yielding: bool,
 }
@@ -71,29 +75,33 @@ impl Updater {
     }
 
     /// This updater's own use of the limit.
-    pub fn usage(&self, now: u64) -> Usage {
+    pub fn usage(&self, now: Timestamp) -> Usage {
         // A client whose requests keep failing must not use up the limit of the others.
         let times = match self.state.failure {
             None => self.state.attempts,
             Some(_) => [None, self.state.updated_at],
         };
-        let ages = times.into_iter().flatten().map(|at| now.saturating_sub(at));
-        let is_counted = |age: &u64| self.provider.has_zone_limit() && *age < RATE_WINDOW;
+        let ages = times.into_iter().flatten().map(|at| now.duration_since(at));
+        let is_counted = |age: &Duration| self.provider.has_zone_limit() && *age < RATE_WINDOW;
         Usage {
             bucket: self.limit.bucket.clone(),
-            request_ages: ages.filter(is_counted).collect(),
-            retry_after: self.throttled_until().saturating_sub(now),
+            request_ages: ages.filter(is_counted).map(Seconds::from).collect(),
+            retry_after: self.throttled_until().duration_since(now).into(),
         }
     }
 
     /// Takes the current usage of other clients, and ignores that of other limits.
-    pub fn set_shared_usage<'a>(&mut self, others: impl IntoIterator<Item = &'a Usage>, now: u64) {
+    pub fn set_shared_usage<'a>(
+        &mut self,
+        others: impl IntoIterator<Item = &'a Usage>,
+        now: Timestamp,
+    ) {
         let mut total = Usage::default();
         let shared = others.into_iter().filter(|usage| self.shares_limit(usage));
         shared.for_each(|usage| total.merge(usage));
         let ages = total.request_ages.iter();
-        self.limit.request_times = ages.map(|age| now.saturating_sub(*age)).collect();
-        self.limit.retry_at = now.saturating_add(total.retry_after);
+        self.limit.request_times = ages.map(|age| now - age.duration()).collect();
+        self.limit.retry_at = now + total.retry_after.duration();
     }
 
     /// Gives priority to those of `others` that are in the same zone.
@@ -108,33 +116,36 @@ impl Updater {
     }
 
     /// The end of a delay that the provider has demanded from this updater.
-    pub fn throttled_until(&self) -> u64 {
+    pub fn throttled_until(&self) -> Timestamp {
         if self.failure().is_some_and(Failure::is_throttling) {
             self.state.retry_at
         } else {
-            0
+            Timestamp::EPOCH
         }
     }
 
     /// The time from which the last failure and the rate limit permit an update.
-    pub fn blocked_until(&self) -> u64 {
+    pub fn blocked_until(&self) -> Timestamp {
         let state = &self.state;
         let limit = &self.limit;
         if matches!(state.failure, Some(Failure::Rejected(_))) {
-            return u64::MAX;
+            return Timestamp::MAX;
         }
         let mut times = limit.request_times.clone();
         times.extend(state.attempts.iter().flatten());
         times.sort_unstable();
-        let second_last = times.into_iter().nth_back(1);
-        let window_start = second_last.max(state.updated_at.filter(|_| limit.is_yielding));
-        let window_end = window_start.map_or(0, |at| at + RATE_WINDOW);
+        // The window starts at the second last request. A name that yields leaves one request free.
+        let mut window_start = times.into_iter().nth_back(1);
+        if limit.is_yielding {
+            window_start = window_start.max(state.updated_at);
+        }
+        let window_end = window_start.map_or(Timestamp::EPOCH, |at| at + RATE_WINDOW);
         window_end.max(state.retry_at).max(limit.retry_at)
     }
 
     /// Whether to send an update that probably changes nothing, and has been wanted `since`.
-    pub(super) fn has_spare_request(&self, since: u64, now: u64) -> bool {
-        let has_expired = |at: &u64| now >= at + RATE_WINDOW;
+    pub(super) fn has_spare_request(&self, since: Timestamp, now: Timestamp) -> bool {
+        let has_expired = |at: &Timestamp| now >= *at + RATE_WINDOW;
         if self.limit.is_yielding {
             return now >= since + TAKEOVER_TIME
                 && self.limit.request_times.iter().all(has_expired);

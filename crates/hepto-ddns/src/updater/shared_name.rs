@@ -1,5 +1,7 @@
 //! Support for a name that several nodes take turns to update. The caller decides whose turn it is.
 
+use hepto_base::Timestamp;
+
 use super::Updater;
 use crate::address::{Record, Update};
 use crate::retry::Failure;
@@ -24,7 +26,7 @@ impl Updater {
 
     /// Takes part in an update that another name has started, if it suits this one. The caller
     /// then reports the result to both.
-    pub fn join_update(&mut self, update: Update, now: u64) -> bool {
+    pub fn join_update(&mut self, update: Update, now: Timestamp) -> bool {
         let joins = now >= self.blocked_until() && self.delayed_target(now) == update.target;
         if joins {
             self.start_attempt(now);

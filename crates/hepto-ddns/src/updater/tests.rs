@@ -5,6 +5,9 @@ mod limits;
 mod server;
 mod verification;
 
+use std::time::Duration;
+
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use super::verification::DRIFT_TIME;
@@ -34,8 +37,8 @@ struct Simulation {
     step: u64,
     failure: Option<Failure>,
     token_version: u64,
-    now: u64,
-    updates: Vec<(u64, Update)>,
+    now: Timestamp,
+    updates: Vec<(Timestamp, Update)>,
 }
 
 impl Simulation {
@@ -63,7 +66,7 @@ impl Simulation {
             step: 5,
             failure: None,
             token_version: 1,
-            now: 1_000_000,
+            now: Timestamp(1_000_000),
             updates: Vec::new(),
         }
     }
@@ -79,7 +82,7 @@ impl Simulation {
     /// Returns the number of updates.
     fn run(&mut self, seconds: u64) -> usize {
         let before = self.updates.len();
-        let end = self.now + seconds;
+        let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
             let now = self.now;
             while let Some((index, action)) =
@@ -95,10 +98,11 @@ impl Simulation {
                     self.name.updaters[index].on_lookup(record, now);
                 }
             }
-            self.now += self.step;
+            self.now += Duration::from_secs(self.step);
         }
         if self.settings.provider == Provider::Desec {
-            let is_allowed = |three: &[(u64, Update)]| three[2].0 - three[0].0 > 120;
+            let is_allowed =
+                |three: &[(Timestamp, Update)]| three[2].0 > three[0].0 + Duration::from_secs(120);
             assert!(self.updates.windows(3).all(is_allowed), "deSEC's limit");
         }
         self.updates.len() - before
@@ -275,7 +279,7 @@ fn ipv6_address_changes_only_with_the_prefix() {
 fn drift_is_repaired_with_backoff() {
     let mut sim = Simulation::settled(Provider::Desec);
     sim.server.record = Record::default();
-    assert_eq!(sim.run(LOOKUP_INTERVAL + DRIFT_TIME + 600), 1);
+    assert_eq!(sim.run((LOOKUP_INTERVAL + DRIFT_TIME).as_secs() + 600), 1);
     assert_eq!(sim.server.record.ipv4, [FIRST]);
     // Another client keeps overwriting the record.
     let mut repairs = 0;
@@ -309,8 +313,8 @@ fn rejection_stops_updates_until_the_token_changes() {
 #[test]
 fn provider_delays_survive_a_restart_and_a_new_token() {
     for (failure, delay) in [
-        (Failure::RateLimited(Some(5000)), 5000),
-        (Failure::RateLimited(Some(u64::MAX)), DAY),
+        (Failure::RateLimited(Some(Seconds(5000))), 5000),
+        (Failure::RateLimited(Some(Seconds(u64::MAX))), DAY),
         (Failure::Unavailable, 1800),
     ] {
         let mut sim = Simulation::new(Provider::Desec);

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Updater;
@@ -11,20 +12,20 @@ use crate::address::{Ipv4, Record, Target};
 use crate::response::Receipt;
 
 /// Time after an update during which resolvers may return the old record; the usual TTL is 60 s.
-const PROPAGATION_TIME: u64 = 90;
-pub(super) const LOOKUP_INTERVAL: u64 = 300;
+const PROPAGATION_TIME: Duration = Duration::from_secs(90);
+pub(super) const LOOKUP_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval between lookups until an update is visible, within `PROPAGATION_TIME`.
-const PROPAGATION_LOOKUP_INTERVAL: u64 = 10;
+const PROPAGATION_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval after a lookup that did not confirm the addresses.
-const LOOKUP_RETRY_INTERVAL: u64 = 60;
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Age from which a record no longer confirms the addresses.
-const MAX_RECORD_AGE: u64 = 2 * LOOKUP_INTERVAL;
+const MAX_RECORD_AGE: Duration = LOOKUP_INTERVAL.saturating_mul(2);
 /// Time for which the record must differ before it is repaired.
-pub(super) const DRIFT_TIME: u64 = 300;
+pub(super) const DRIFT_TIME: Duration = Duration::from_secs(300);
 
 impl Updater {
     /// Takes the result of [`Action::Lookup`](super::Action); `None` if it was inconclusive.
-    pub fn on_lookup(&mut self, record: Option<Record>, now: u64) {
+    pub fn on_lookup(&mut self, record: Option<Record>, now: Timestamp) {
         let Some(record) = record else {
             self.lookup_at = now + LOOKUP_RETRY_INTERVAL;
             if now >= self.record_at + MAX_RECORD_AGE {
@@ -55,8 +56,10 @@ impl Updater {
         };
     }
 
-    pub(super) fn propagated_at(&self) -> u64 {
-        self.state.updated_at.map_or(0, |at| at + PROPAGATION_TIME)
+    pub(super) fn propagated_at(&self) -> Timestamp {
+        self.state
+            .updated_at
+            .map_or(Timestamp::EPOCH, |at| at + PROPAGATION_TIME)
     }
 
     /// Whether the provider took the source address, and did not name it.
@@ -67,7 +70,10 @@ impl Updater {
 
     /// Takes the record's address for the NAT's, if anything but the record supports that.
     fn learn_ipv4(&mut self, record: &Record, has_propagated: bool) {
-        let (&[address], true) = (&record.ipv4[..], self.is_ipv4_unnamed()) else {
+        if !self.is_ipv4_unnamed() {
+            return;
+        }
+        let [address] = record.ipv4[..] else {
             return;
         };
         if self.network.reported.contains(&address) {
@@ -138,32 +144,34 @@ impl Updater {
     }
 
     /// Whether a recent lookup has returned the node's addresses, and no update is pending.
-    pub(crate) fn is_current(&self, now: u64) -> bool {
+    pub(crate) fn is_current(&self, now: Timestamp) -> bool {
         self.is_accepted(now)
             && self.record_matches() == Some(true)
             && !self.has_drifted()
             && !self.has_new_report()
     }
 
-    fn is_accepted(&self, now: u64) -> bool {
+    fn is_accepted(&self, now: Timestamp) -> bool {
         self.has_address() && !self.has_change(now) && self.state.failure.is_none()
     }
 
     /// The current problem. `token_file` is quoted for a shell.
-    pub fn problem(&self, token_file: &str, now: u64) -> Option<Diagnostic> {
+    pub fn problem(&self, token_file: &str, now: Timestamp) -> Option<Diagnostic> {
         let state = &self.state;
         let name = &self.name;
-        if let Some(failure) = state.failure.as_ref().filter(|_| self.has_address()) {
-            let delay = Duration::from_secs(self.blocked_until().saturating_sub(now));
+        if let Some(failure) = &state.failure
+            && self.has_address()
+        {
+            let delay = self.blocked_until().duration_since(now);
             return Some(failure.diagnostic(name, token_file, delay));
         }
         if let Some(family) = self.erased_family() {
             return Some(diagnostic!(W_DDNS_DRIFT::erased, name, family));
         }
         // The first repair gets time to take effect.
-        let is_repairing = state.repair_interval <= super::REPAIR_BACKOFF.min.as_secs()
+        let is_repairing = state.repair_interval.duration() <= super::REPAIR_BACKOFF.min
             && self.record_at < state.repaired_at + PROPAGATION_TIME;
-        if self.has_drifted() && !is_repairing && now < state.repaired_at + state.repair_interval {
+        if self.has_drifted() && !is_repairing && now < state.next_repair_at() {
             return Some(if self.has_matched {
                 diagnostic!(W_DDNS_DRIFT::overwritten, name)
             } else {

@@ -2,28 +2,31 @@
 //! announcements stop.
 
 use std::net::IpAddr;
+use std::time::Duration;
+
+use hepto_base::Timestamp;
 
 use crate::check_round::{Check, Round};
 use crate::checker_selection::{Member, Selector};
 use crate::message::CheckResult;
 
 /// Slightly more than the interval between announcements.
-const FIRST_ROUND_DELAY: u64 = 12;
-const ROUND_INTERVAL: u64 = 10;
+const FIRST_ROUND_DELAY: Duration = Duration::from_secs(12);
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval while this node could not take over anyway.
-const SLOW_ROUND_INTERVAL: u64 = 30;
+const SLOW_ROUND_INTERVAL: Duration = Duration::from_secs(30);
 /// Consecutive failed rounds that a takeover needs.
 const FAILURE_THRESHOLD: u32 = 2;
 /// Age from which a failed round no longer justifies a takeover.
-const MAX_FAILURE_AGE: u64 = 20;
+const MAX_FAILURE_AGE: Duration = Duration::from_secs(20);
 const MAX_WITNESSES: usize = 2;
 const MAX_ADDRESSES: usize = 4;
-const PROVIDER_CHECK_TIMEOUT: u64 = 9;
+const PROVIDER_CHECK_TIMEOUT: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
 struct Running {
     round: Round,
-    started_at: u64,
+    started_at: Timestamp,
     /// Whether the round includes a check of the provider, and its result.
     provider: Option<Option<bool>>,
 }
@@ -31,12 +34,12 @@ struct Running {
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     /// The last sign that the record is served, or that this node cannot judge it.
-    served_at: u64,
+    served_at: Timestamp,
     running: Option<Running>,
-    next_round_at: u64,
+    next_round_at: Timestamp,
     /// Consecutive rounds that failed although this node was online.
     failures: u32,
-    failed_at: u64,
+    failed_at: Timestamp,
     /// Consecutive rounds in which the provider was unreachable.
     provider_failures: u32,
     /// The last result of requesting the sites from this node's controller; true without one.
@@ -45,7 +48,7 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(now: u64) -> Self {
+    pub fn new(now: Timestamp) -> Self {
         Monitor {
             served_at: now,
             serves_a_site: true,
@@ -54,7 +57,7 @@ impl Monitor {
     }
 
     /// Restarts the time until a takeover.
-    pub fn reset(&mut self, now: u64) {
+    pub fn reset(&mut self, now: Timestamp) {
         self.cancel();
         self.served_at = now;
     }
@@ -74,7 +77,7 @@ impl Monitor {
         addresses: &[IpAddr],
         members: &[Member],
         checks_provider: bool,
-        now: u64,
+        now: Timestamp,
     ) -> Option<Vec<Check>> {
         let due_at = self.next_round_at.max(self.served_at + FIRST_ROUND_DELAY);
         if self.running.is_some() || now < due_at {
@@ -103,11 +106,11 @@ impl Monitor {
     }
 
     /// Evaluates the running round if it has ended. Returns whether it found the record served.
-    pub fn finish_round(&mut self, now: u64) -> bool {
-        let is_finished = |it: &mut Running| {
+    pub fn finish_round(&mut self, now: Timestamp) -> bool {
+        let is_finished = |running: &mut Running| {
             let is_waiting =
-                it.provider == Some(None) && now < it.started_at + PROVIDER_CHECK_TIMEOUT;
-            it.round.success().is_some() || (it.round.is_finished(now) && !is_waiting)
+                running.provider == Some(None) && now < running.started_at + PROVIDER_CHECK_TIMEOUT;
+            running.round.success().is_some() || (running.round.is_finished(now) && !is_waiting)
         };
         let Some(running) = self.running.take_if(is_finished) else {
             return false;
@@ -140,7 +143,11 @@ impl Monitor {
     }
 
     pub fn on_provider_check(&mut self, is_reachable: bool) {
-        if let Some(result) = self.running.as_mut().and_then(|it| it.provider.as_mut()) {
+        if let Some(result) = self
+            .running
+            .as_mut()
+            .and_then(|running| running.provider.as_mut())
+        {
             *result = Some(is_reachable);
         }
     }
@@ -153,12 +160,12 @@ impl Monitor {
         self.serves_a_site
     }
 
-    pub fn unserved_time(&self, now: u64) -> u64 {
-        now.saturating_sub(self.served_at)
+    pub fn unserved_time(&self, now: Timestamp) -> Duration {
+        now.duration_since(self.served_at)
     }
 
     /// Whether enough recent rounds have failed for a takeover.
-    pub fn has_failed(&self, now: u64) -> bool {
+    pub fn has_failed(&self, now: Timestamp) -> bool {
         self.failures >= FAILURE_THRESHOLD && now < self.failed_at + MAX_FAILURE_AGE
     }
 

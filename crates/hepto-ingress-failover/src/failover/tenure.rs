@@ -2,16 +2,18 @@
 
 use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
+use hepto_base::{Seconds, Timestamp};
 use hepto_ddns::{Ipv4, Record, Target};
 use serde::{Deserialize, Serialize};
 
 use crate::health::Offer;
 
 /// Time after an update during which resolvers may return an older record; the usual TTL is 60 s.
-const PROPAGATION_TIME: u64 = 90;
+const PROPAGATION_TIME: Duration = Duration::from_secs(90);
 /// Updates that are closer than this count as simultaneous.
-const AGE_TOLERANCE: u64 = 2;
+const AGE_TOLERANCE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,7 +27,7 @@ pub(super) struct Tenure {
     /// The provider took the source address without naming it, and it may be a new one.
     expects_unknown_ipv4: bool,
     /// The last update of the first name.
-    updated_at: Option<u64>,
+    updated_at: Option<Timestamp>,
 }
 
 impl Tenure {
@@ -47,14 +49,20 @@ impl Tenure {
         }
     }
 
-    pub fn on_update(&mut self, target: Target, named: Option<Ipv4Addr>, offer: &Offer, now: u64) {
+    pub fn on_update(
+        &mut self,
+        target: Target,
+        named: Option<Ipv4Addr>,
+        offer: &Offer,
+        now: Timestamp,
+    ) {
         if let Some(ipv4) = target.ipv4 {
             let known = match ipv4 {
                 Ipv4::Address(address) => Some(address),
                 Ipv4::Source => named,
             };
-            let candidates = Record::from_iter(offer.addresses.clone()).ipv4;
-            self.written.ipv4 = known.map_or(candidates, |address| vec![address]);
+            let candidates: Record = offer.addresses.iter().copied().collect();
+            self.written.ipv4 = known.map_or(candidates.ipv4, |address| vec![address]);
             // After a takeover, an unknown address is more likely that of a concurrent writer.
             let is_takeover = !self.has_written_ipv4;
             self.expects_unknown_ipv4 =
@@ -71,17 +79,18 @@ impl Tenure {
     }
 
     /// Takes a record that is not empty. Returns false if another node has written it.
-    pub fn on_record(&mut self, record: &Record, offer: &Offer, now: u64) -> bool {
+    pub fn on_record(&mut self, record: &Record, offer: &Offer, now: Timestamp) -> bool {
         if self.is_propagating(now) {
             return true;
         }
-        let is_own =
-            |it: IpAddr| offer.addresses.contains(&it) || self.addresses().any(|own| own == it);
-        let has_own_ipv6 = record.ipv6.iter().all(|it| is_own((*it).into()));
+        let is_own = |address: IpAddr| {
+            offer.addresses.contains(&address) || self.addresses().any(|own| own == address)
+        };
+        let has_own_ipv6 = record.ipv6.iter().all(|address| is_own((*address).into()));
         let is_baseline = is_same_home(record, &self.baseline);
         let by_ipv4 = self.has_written_ipv4 && !record.ipv4.is_empty();
         let is_own_record = if by_ipv4 {
-            record.ipv4.iter().all(|it| is_own((*it).into()))
+            record.ipv4.iter().all(|address| is_own((*address).into()))
                 || (self.expects_unknown_ipv4 && !is_baseline && has_own_ipv6)
         } else {
             !record.ipv6.is_empty() && has_own_ipv6
@@ -97,9 +106,11 @@ impl Tenure {
     }
 
     /// Compares the age of a peer's last update with that of this node's: `Less` if it is newer.
-    pub fn compare_updates(&self, peer_age: Option<u64>, now: u64) -> Ordering {
-        let own = (self.updated_at).map_or(u64::MAX, |at| now.saturating_sub(at));
-        let peer = peer_age.unwrap_or(u64::MAX);
+    pub fn compare_updates(&self, peer_age: Option<Seconds>, now: Timestamp) -> Ordering {
+        let own = self
+            .updated_at
+            .map_or(Duration::MAX, |at| now.duration_since(at));
+        let peer = peer_age.map_or(Duration::MAX, Seconds::duration);
         if own.abs_diff(peer) <= AGE_TOLERANCE {
             Ordering::Equal
         } else {
@@ -108,11 +119,12 @@ impl Tenure {
     }
 
     /// Whether resolvers may still return a record from before the last update.
-    pub fn is_propagating(&self, now: u64) -> bool {
-        (self.updated_at).is_some_and(|at| now < at + PROPAGATION_TIME)
+    pub fn is_propagating(&self, now: Timestamp) -> bool {
+        self.updated_at
+            .is_some_and(|at| now < at + PROPAGATION_TIME)
     }
 
-    pub fn updated_at(&self) -> Option<u64> {
+    pub fn updated_at(&self) -> Option<Timestamp> {
         self.updated_at
     }
 

@@ -31,31 +31,31 @@ fn assert_diagnosis(
 
 #[test]
 fn closed_port_is_named_and_its_family_is_not_published() {
-    let ipv4 = |it: &mut World| it.internet.homes[0].forward = Forward::Closed;
+    let ipv4 = |world: &mut World| world.internet.homes[0].forward = Forward::Closed;
     let states = [PortClosed, Reachable];
     assert_diagnosis("A b", ipv4, states, &[Code::W_INGRESS_CLOSED], [0, 1]);
-    let ipv6 = |it: &mut World| it.internet.homes[0].is_ipv6_open = false;
+    let ipv6 = |world: &mut World| world.internet.homes[0].is_ipv6_open = false;
     let states = [Reachable, PortClosed];
     assert_diagnosis("A b", ipv6, states, &[Code::W_INGRESS_CLOSED_IPV6], [1, 0]);
 }
 
 #[test]
 fn another_device_is_named() {
-    let configure = |it: &mut World| it.internet.homes[0].forward = Forward::AdminPage;
+    let configure = |world: &mut World| world.internet.homes[0].forward = Forward::AdminPage;
     let states = [AnotherDeviceAnswers, Reachable];
     assert_diagnosis("A b", configure, states, &[Code::W_INGRESS_DEVICE], [0, 1]);
 }
 
 #[test]
 fn cgnat_is_named_unless_the_ports_are_forwarded_anyway() {
-    let closed = |it: &mut World| {
-        let home = &mut it.internet.homes[0];
+    let closed = |world: &mut World| {
+        let home = &mut world.internet.homes[0];
         home.is_behind_cgnat = true;
         home.forward = Forward::Closed;
     };
     let states = [Cgnat, Reachable];
     assert_diagnosis("A b", closed, states, &[Code::W_INGRESS_CGNAT], [0, 1]);
-    let forwarded = |it: &mut World| it.internet.homes[0].is_behind_cgnat = true;
+    let forwarded = |world: &mut World| world.internet.homes[0].is_behind_cgnat = true;
     assert_diagnosis("A b", forwarded, [Reachable; 2], &[], [1, 1]);
 }
 
@@ -63,14 +63,14 @@ fn cgnat_is_named_unless_the_ports_are_forwarded_anyway() {
 fn without_a_checker_only_ipv4_is_published() {
     let codes = [Code::W_INGRESS_UNCHECKED];
     assert_diagnosis("Ab", |_| {}, [Unchecked; 2], &codes, [1, 0]);
-    let checker_lacks_ipv6 = |it: &mut World| it.internet.homes[1].has_ipv6 = false;
+    let checker_lacks_ipv6 = |world: &mut World| world.internet.homes[1].has_ipv6 = false;
     let states = [Reachable, Unchecked];
     assert_diagnosis("A b", checker_lacks_ipv6, states, &codes, [1, 0]);
 }
 
 #[test]
 fn missing_family_is_no_problem() {
-    let configure = |it: &mut World| it.internet.homes[0].has_ipv6 = false;
+    let configure = |world: &mut World| world.internet.homes[0].has_ipv6 = false;
     assert_diagnosis("A b", configure, [Reachable, NoAddress], &[], [1, 0]);
 }
 
@@ -93,7 +93,11 @@ fn record_that_points_elsewhere_is_reported_without_a_provider() {
     let configure = |world: &mut World| {
         world.setup.provider = None;
         let address = world.internet.ipv4(1);
-        (world.zone.records.iter_mut()).for_each(|it| it.ipv4 = vec![address]);
+        world
+            .zone
+            .records
+            .iter_mut()
+            .for_each(|record| record.ipv4 = vec![address]);
     };
     simulate_with(Provider::Desec, "A B", configure, |world| {
         assert_eq!([world.codes(0), world.codes(1)], [[], []]);

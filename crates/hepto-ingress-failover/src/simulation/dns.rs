@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::ops::Range;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_ddns::{Failure, Ipv4, Provider, Receipt, Record, Update};
 
 /// deSEC accepts two requests per domain in this time, and does not count those that it throttles.
-const DESEC_WINDOW: u64 = 120;
+const DESEC_WINDOW: Duration = Duration::from_secs(120);
 
 /// A request that reached the provider.
 #[derive(Debug)]
 pub struct Request {
-    pub at: u64,
+    pub at: Timestamp,
     pub node: usize,
     /// Separated by commas.
     pub names: String,
@@ -21,7 +23,7 @@ pub struct Request {
 #[derive(Debug)]
 pub struct Zone {
     pub provider: Provider,
-    pub ttl: u64,
+    pub ttl: Duration,
     /// The domains of the account.
     pub domains: Vec<&'static str>,
     /// The ingress names, and a record for each.
@@ -38,9 +40,9 @@ pub struct Zone {
     pub is_online: bool,
     pub requests: Vec<Request>,
     /// The times of the requests that count against the limit of each domain.
-    pub history: BTreeMap<&'static str, Vec<u64>>,
+    pub history: BTreeMap<&'static str, Vec<Timestamp>>,
     /// For each HTTP 429: the node, the domain, and the times between which it must not retry.
-    pub throttled: Vec<(usize, &'static str, Range<u64>)>,
+    pub throttled: Vec<(usize, &'static str, Range<Timestamp>)>,
     /// The nodes that changed the first name, in order.
     pub writers: Vec<usize>,
 }
@@ -49,7 +51,7 @@ impl Zone {
     pub fn new(provider: Provider) -> Self {
         Zone {
             provider,
-            ttl: 60,
+            ttl: Duration::from_secs(60),
             domains: vec!["example.org"],
             names: Vec::new(),
             records: Vec::new(),
@@ -97,17 +99,19 @@ impl Zone {
                 None => self.node_records.entry(name.into()).or_default(),
             };
             if erases || ipv4.is_some() {
-                record.ipv4 = Vec::from_iter(ipv4);
+                record.ipv4 = ipv4.into_iter().collect();
             }
             if erases || update.target.ipv6.is_some() {
-                record.ipv6 = Vec::from_iter(update.target.ipv6);
+                record.ipv6 = update.target.ipv6.into_iter().collect();
             }
         }
         if self.records[0] != before {
             self.writers.push(node);
         }
-        let named = ipv4.filter(|_| self.provider != Provider::Desec);
-        Ok(named.map_or(Receipt::Success, Receipt::Address))
+        if self.provider == Provider::Desec {
+            return Ok(Receipt::Success);
+        }
+        Ok(ipv4.map_or(Receipt::Success, Receipt::Address))
     }
 
     /// deSEC requires that all names are in one domain of the account.
@@ -128,18 +132,26 @@ impl Zone {
         }
     }
 
-    fn throttle(&mut self, node: usize, domain: &'static str, now: u64) -> Result<(), Failure> {
+    fn throttle(
+        &mut self,
+        node: usize,
+        domain: &'static str,
+        now: Timestamp,
+    ) -> Result<(), Failure> {
         for (client, limited, delay) in &self.throttled {
             let is_early = (*client, *limited) == (node, domain) && delay.contains(&now);
             assert!(!is_early, "request before Retry-After: {self:?}");
         }
         let history = self.history.entry(domain).or_default();
-        history.retain(|at| now < at + DESEC_WINDOW);
+        history.retain(|at| now < *at + DESEC_WINDOW);
         if let [oldest, _] = history[..] {
             let retry_at = oldest + DESEC_WINDOW;
             // The response takes a second.
-            self.throttled.push((node, domain, now + 1..retry_at));
-            return Err(Failure::RateLimited(Some(retry_at - now)));
+            self.throttled
+                .push((node, domain, now + Duration::from_secs(1)..retry_at));
+            return Err(Failure::RateLimited(Some(
+                retry_at.duration_since(now).into(),
+            )));
         }
         history.push(now);
         Ok(())
@@ -149,12 +161,12 @@ impl Zone {
 #[derive(Debug, Default)]
 pub struct Resolver {
     /// The records and their expiry.
-    cache: Option<(Vec<Record>, u64)>,
+    cache: Option<(Vec<Record>, Timestamp)>,
 }
 
 impl Resolver {
     /// Without a connection, it responds only until the cache expires.
-    pub fn resolve(&mut self, zone: &Zone, is_online: bool, now: u64) -> Option<Vec<Record>> {
+    pub fn resolve(&mut self, zone: &Zone, is_online: bool, now: Timestamp) -> Option<Vec<Record>> {
         self.cache.take_if(|(_, expiry)| now >= *expiry);
         if self.cache.is_none() && is_online {
             self.cache = Some((zone.records.clone(), now + zone.ttl));

@@ -77,28 +77,31 @@ impl Internet {
         let is_direct = |a: usize, b: usize| {
             self.homes[a].is_online && self.homes[b].is_online && !self.cuts.contains(&(a, b))
         };
-        one == other || (0..self.homes.len()).any(|it| is_direct(one, it) && is_direct(it, other))
+        one == other
+            || (0..self.homes.len()).any(|relay| is_direct(one, relay) && is_direct(relay, other))
     }
 
     /// Whether the controller in a home reaches a replica.
     pub fn serves_site(&self, home: usize) -> bool {
         let is_usable = |replica: &usize| self.is_connected(home, *replica);
-        (self.replicas.as_ref()).is_none_or(|it| it.iter().any(is_usable))
+        self.replicas
+            .as_ref()
+            .is_none_or(|replicas| replicas.iter().any(is_usable))
     }
 
     /// Requests the check route from a home, or the site from a visitor's network.
     pub fn request(&self, from: Option<usize>, address: IpAddr) -> CheckResult {
         let closed = CheckResult::Closed(80);
-        if from.is_some_and(|it| address.is_ipv6() && !self.homes[it].has_ipv6) {
+        if from.is_some_and(|home| address.is_ipv6() && !self.homes[home].has_ipv6) {
             return CheckResult::Inconclusive;
         }
         let target = match address {
             IpAddr::V4(address) => (0..self.homes.len())
-                .find(|it| self.ipv4(*it) == address && Some(*it) != from)
-                .map(|it| (it, self.homes[it].forward)),
+                .find(|home| self.ipv4(*home) == address && Some(*home) != from)
+                .map(|home| (home, self.homes[home].forward)),
             IpAddr::V6(address) => (0..self.machines.len())
-                .find(|it| self.ipv6(*it) == Some(address))
-                .map(|it| (self.machines[it].home, Forward::To(it)))
+                .find(|node| self.ipv6(*node) == Some(address))
+                .map(|node| (self.machines[node].home, Forward::To(node)))
                 .filter(|(home, _)| self.homes[*home].is_ipv6_open),
         };
         let Some((home, forward)) = target else {

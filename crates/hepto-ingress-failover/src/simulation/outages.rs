@@ -1,5 +1,7 @@
 //! Homes and nodes that fail, restart or change their addresses.
 
+use std::time::Duration;
+
 use hepto_ddns::Provider;
 
 use super::network::Forward;
@@ -94,8 +96,18 @@ fn standbys_that_wait_for_the_same_site_keep_their_order() {
         world.internet.replicas = Some(vec![2]);
         world.assert_recovers(MAX_OUTAGE);
         // The second standby writes too if it misses an announcement, but clearly later.
-        let times: Vec<u64> = world.zone.requests.iter().map(|it| it.at).collect();
-        assert!(times.windows(2).all(|it| it[1] > it[0] + 5), "{times:?}");
+        let times: Vec<_> = world
+            .zone
+            .requests
+            .iter()
+            .map(|request| request.at)
+            .collect();
+        assert!(
+            times
+                .windows(2)
+                .all(|pair| pair[1] > pair[0] + Duration::from_secs(5)),
+            "{times:?}"
+        );
         assert_eq!(world.zone.writers[0], 1);
     });
 }
@@ -145,7 +157,11 @@ fn name_follows_an_address_change() {
     for layout in ["A B", "A b", "A B c"] {
         for has_ipv6 in [true, false] {
             let configure = |world: &mut World| {
-                (world.internet.homes.iter_mut()).for_each(|it| it.has_ipv6 = has_ipv6);
+                world
+                    .internet
+                    .homes
+                    .iter_mut()
+                    .for_each(|home| home.has_ipv6 = has_ipv6);
             };
             simulate_with(Provider::Desec, layout, configure, |world| {
                 world.internet.homes[0].lease += 1;

@@ -134,7 +134,11 @@ fn witness_in_a_third_home_prevents_the_move() {
 fn nodes_that_take_over_at_once_do_not_fight() {
     for has_ipv6 in [true, false] {
         let configure = |world: &mut World| {
-            (world.internet.homes.iter_mut()).for_each(|it| it.has_ipv6 = has_ipv6);
+            world
+                .internet
+                .homes
+                .iter_mut()
+                .for_each(|home| home.has_ipv6 = has_ipv6);
         };
         simulate_with(Provider::Desec, "A B C", configure, |world| {
             isolate_all(world);
@@ -210,8 +214,16 @@ fn cluster_converges_after_random_failures() {
             world.run(time);
         }
         world.internet.cuts.clear();
-        (world.internet.homes.iter_mut()).for_each(|it| it.is_online = true);
-        (world.internet.machines.iter_mut()).for_each(|it| it.has_controller = true);
+        world
+            .internet
+            .homes
+            .iter_mut()
+            .for_each(|home| home.is_online = true);
+        world
+            .internet
+            .machines
+            .iter_mut()
+            .for_each(|machine| machine.has_controller = true);
         world.assert_recovers(600);
         assert_eq!(world.active().len(), 1);
     });

@@ -1,5 +1,8 @@
 //! Providers' capabilities, limits and errors, and resolvers' caches.
 
+use std::time::Duration;
+
+use hepto_base::Seconds;
 use hepto_ddns::{Failure, Families, Provider, Record};
 use hepto_diagnostic::Code;
 
@@ -16,7 +19,13 @@ fn takeover_removes_a_family_that_the_new_home_lacks() {
             assert_eq!(world.zone.records[0].ipv6.len(), 1);
             world.stop(0);
             world.assert_recovers(MAX_OUTAGE);
-            assert!(world.zone.records.iter().all(|it| it.ipv6.is_empty()));
+            assert!(
+                world
+                    .zone
+                    .records
+                    .iter()
+                    .all(|record| record.ipv6.is_empty())
+            );
         });
     }
 }
@@ -54,7 +63,7 @@ fn rejection_is_not_retried_until_the_token_changes() {
 #[test]
 fn demanded_delay_applies_to_all_names_and_survives_a_restart() {
     for (failure, delay) in [
-        (Failure::RateLimited(Some(400)), 400),
+        (Failure::RateLimited(Some(Seconds(400))), 400),
         (Failure::Unavailable, 1800),
     ] {
         simulate("A B", |world| {
@@ -65,7 +74,10 @@ fn demanded_delay_applies_to_all_names_and_survives_a_restart() {
             world.start(1);
             world.assert_recovers(delay + MAX_OUTAGE);
             let requests = &world.zone.requests;
-            assert!(requests[1].at >= requests[0].at + delay, "{requests:?}");
+            assert!(
+                requests[1].at >= requests[0].at + Duration::from_secs(delay),
+                "{requests:?}"
+            );
         });
     }
 }
@@ -102,7 +114,7 @@ fn unreachable_provider_is_reported_and_delays_the_takeover() {
 #[test]
 fn long_ttl_delays_visitors_but_causes_no_further_moves() {
     simulate("A B C", |world| {
-        world.zone.ttl = 900;
+        world.zone.ttl = Duration::from_secs(900);
         world.run(100);
         world.stop(0);
         world.assert_recovers(900 + MAX_OUTAGE);
@@ -127,7 +139,7 @@ fn active_node_refreshes_all_names_with_one_request_a_week() {
     world.settle();
     // One hour of each day.
     for _ in 0..8 {
-        world.now += 23 * HOUR;
+        world.now += Duration::from_hours(23);
         (0..2).for_each(|node| world.start(node));
         assert_eq!(world.run(HOUR), 0);
     }
@@ -137,7 +149,7 @@ fn active_node_refreshes_all_names_with_one_request_a_week() {
         .iter()
         .map(|request| (request.node, request.names.as_str()));
     assert_eq!(
-        Vec::from_iter(requests),
+        requests.collect::<Vec<_>>(),
         [(0, "web.example.org,example.org")]
     );
 }

@@ -1,6 +1,8 @@
 //! deSEC's limit of two requests in 120 s, which all names and nodes of a zone share. In every
 //! simulation, the provider panics if a node sends a request before its `Retry-After`.
 
+use std::time::Duration;
+
 use hepto_ddns::Provider;
 use hepto_diagnostic::Code;
 
@@ -70,13 +72,13 @@ fn takeover_follows_retry_after_if_another_client_has_used_the_limit() {
         for free_in in [55, 85, 120] {
             simulate(layout, |world| {
                 add_node_names(world, &[1]);
-                let free_at = world.now + free_in;
+                let free_at = world.now + Duration::from_secs(free_in);
                 world
                     .zone
                     .history
-                    .insert("example.org", vec![free_at - 120; 2]);
+                    .insert("example.org", vec![free_at - Duration::from_secs(120); 2]);
                 world.internet.homes[0].is_online = false;
-                world.assert_recovers(free_in + world.zone.ttl + 5);
+                world.assert_recovers(free_in + world.zone.ttl.as_secs() + 5);
                 assert_eq!((world.moves(), world.zone.throttled.len()), ("B".into(), 1));
             });
         }
@@ -94,7 +96,13 @@ fn each_zone_gets_its_own_request() {
             ["", "www.", "blog."].map(|host| domains.map(|domain| format!("{host}{domain}")));
         let configure = |world: &mut World| {
             world.zone.domains = domains.into();
-            world.set_names(&Vec::from_iter(names.iter().flatten().map(String::as_str)));
+            world.set_names(
+                &names
+                    .iter()
+                    .flatten()
+                    .map(String::as_str)
+                    .collect::<Vec<_>>(),
+            );
         };
         simulate_with(Provider::Desec, "A B c", configure, |world| {
             world.stop(0);
@@ -113,7 +121,7 @@ fn unknown_name_does_not_stop_the_others() {
     let configure = |world: &mut World| world.zone.domains = vec!["web.example.org"];
     simulate_with(Provider::Desec, "A B", configure, |world| {
         world.stop(0);
-        world.run(MAX_OUTAGE - world.zone.ttl);
+        world.run(MAX_OUTAGE - world.zone.ttl.as_secs());
         assert_eq!(world.zone.records[0].ipv4, [world.internet.ipv4(1)]);
         assert!(world.codes(1).contains(&Code::W_INGRESS_DNS_UPDATE));
     });

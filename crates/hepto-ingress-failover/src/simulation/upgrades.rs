@@ -1,8 +1,10 @@
 //! Nodes that start from the state of an earlier release.
 
+use std::time::Duration;
+
 use hepto_ddns::Provider;
 
-use super::{HOUR, MAX_OUTAGE, World};
+use super::{MAX_OUTAGE, World};
 
 /// The `state` in `ingress.json` of the active node. `UPDATER` stands for [`UPDATER`].
 const ACTIVE: &str = r#"{
@@ -23,7 +25,7 @@ const UPDATER: &str = r#"{"published":{"ipv4":"source","ipv6":null},"ipv4":"198.
 fn active_node_keeps_its_role_and_sends_only_an_overdue_refresh() {
     for (days, requests) in [(0, 0), (190, 1)] {
         let mut world = World::new(Provider::Desec, "A B", 0);
-        world.now += days * 24 * HOUR;
+        world.now += Duration::from_hours(days * 24);
         world.omits_usage = true;
         world.internet.homes[0].has_ipv6 = false;
         for record in &mut world.zone.records {

@@ -5,7 +5,9 @@ mod node_name;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_ddns::{Failure, OwnName, Provider, Record, Settings, Usage};
 use hepto_diagnostic::Code;
@@ -33,11 +35,11 @@ struct Node {
     saved: Option<String>,
     checker: Checker,
     resolver: Resolver,
-    events: Vec<(u64, Event)>,
+    events: Vec<(Timestamp, Event)>,
     /// The IPv4 address that it knows from its router or its peers, and when that was confirmed.
-    reported: Option<(Ipv4Addr, u64)>,
+    reported: Option<(Ipv4Addr, Timestamp)>,
     /// For each other node: when they were last connected, and its addresses at that time.
-    contacts: BTreeMap<usize, (u64, Vec<IpAddr>)>,
+    contacts: BTreeMap<usize, (Timestamp, Vec<IpAddr>)>,
 }
 
 impl Node {
@@ -47,7 +49,7 @@ impl Node {
 }
 
 pub struct World {
-    pub now: u64,
+    pub now: Timestamp,
     pub internet: Internet,
     pub zone: Zone,
     pub setup: Setup,
@@ -56,8 +58,8 @@ pub struct World {
     nodes: Vec<Node>,
     rng: ChaCha8Rng,
     /// The addresses that a visitor's resolver may return, and when each was last in the zone.
-    cached: BTreeMap<IpAddr, u64>,
-    last_failure: u64,
+    cached: BTreeMap<IpAddr, Timestamp>,
+    last_failure: Timestamp,
 }
 
 impl World {
@@ -88,7 +90,7 @@ impl World {
         let settings = Settings::new("", provider, "https://dns.example/");
         let mut world = World {
             omits_usage: false,
-            now: 1_000_000,
+            now: Timestamp(1_000_000),
             internet,
             zone: Zone::new(provider),
             setup: Setup {
@@ -100,7 +102,7 @@ impl World {
             nodes,
             rng: ChaCha8Rng::seed_from_u64(seed),
             cached: BTreeMap::new(),
-            last_failure: 0,
+            last_failure: Timestamp::EPOCH,
         };
         world.set_names(&["web.example.org", "example.org"]);
         world
@@ -153,7 +155,7 @@ impl World {
             let state = node
                 .saved
                 .as_deref()
-                .map(|it| serde_json::from_str(it).unwrap());
+                .map(|json| serde_json::from_str(json).unwrap());
             let ingress = Ingress::new(
                 &node.mesh_name(),
                 &self.setup,
@@ -188,7 +190,7 @@ impl World {
     pub fn run(&mut self, seconds: u64) -> u64 {
         let start = self.now;
         for _ in 0..seconds {
-            self.now += 1;
+            self.now += Duration::from_secs(1);
             for node in 0..self.nodes.len() {
                 if self.nodes[node].is_running {
                     self.step(node);
@@ -196,7 +198,7 @@ impl World {
             }
             self.visit();
         }
-        self.last_failure.saturating_sub(start)
+        self.last_failure.duration_since(start).as_secs()
     }
 
     /// Runs until the condition holds. Panics if that takes more than `timeout` seconds.
@@ -211,11 +213,18 @@ impl World {
 
     /// The worst visitor: one whose resolver has the oldest permitted record of either name.
     fn visit(&mut self) {
-        let addresses = self.zone.records.iter().flat_map(|it| it.addresses());
-        self.cached.extend(addresses.map(|it| (it, self.now)));
+        let addresses = self
+            .zone
+            .records
+            .iter()
+            .flat_map(|record| record.addresses());
+        self.cached
+            .extend(addresses.map(|address| (address, self.now)));
         self.cached.retain(|_, at| self.now < *at + self.zone.ttl);
-        let fails = |it: &IpAddr| self.internet.request(None, *it) != CheckResult::Reachable;
-        if self.zone.records.iter().any(|it| it.is_empty()) || self.cached.keys().any(fails) {
+        let fails =
+            |address: &IpAddr| self.internet.request(None, *address) != CheckResult::Reachable;
+        if self.zone.records.iter().any(|record| record.is_empty()) || self.cached.keys().any(fails)
+        {
             self.last_failure = self.now;
         }
     }
@@ -235,7 +244,9 @@ impl World {
         };
         let actions = ingress.poll(&self.inputs(index), now);
         self.nodes[index].ingress = Some(ingress);
-        actions.into_iter().for_each(|it| self.perform(index, it));
+        for action in actions {
+            self.perform(index, action);
+        }
     }
 
     fn home(&self, node: usize) -> usize {
@@ -249,14 +260,14 @@ impl World {
     fn later(&mut self, node: usize, delay: u64, event: impl FnOnce(&mut World) + 'static) {
         self.nodes[node]
             .events
-            .push((self.now + delay, Box::new(event)));
+            .push((self.now + Duration::from_secs(delay), Box::new(event)));
     }
 
     fn complete(
         &mut self,
         node: usize,
         delay: u64,
-        call: impl FnOnce(&mut Ingress, u64) + 'static,
+        call: impl FnOnce(&mut Ingress, Timestamp) + 'static,
     ) {
         self.later(node, delay, move |world| {
             call(world.nodes[node].ingress.as_mut().unwrap(), world.now);
@@ -284,15 +295,21 @@ impl World {
                 } else {
                     CheckResult::Closed(80)
                 };
-                self.complete(node, 1, move |it, now| it.on_local_check(result, now));
+                self.complete(node, 1, move |ingress, now| {
+                    ingress.on_local_check(result, now)
+                });
             }
             Action::Check(address) => {
                 let (result, delay) = self.check(node, address);
-                self.complete(node, delay, move |it, _| it.on_check(address, result));
+                self.complete(node, delay, move |ingress, _| {
+                    ingress.on_check(address, result)
+                });
             }
             Action::CheckProvider => {
                 let delay = if has_provider { 1 } else { 7 };
-                self.complete(node, delay, move |it, _| it.on_provider_check(has_provider));
+                self.complete(node, delay, move |ingress, _| {
+                    ingress.on_provider_check(has_provider)
+                });
             }
             // The controller retries, so the end of the request decides.
             Action::CheckSites => self.later(node, 2, move |world| {
@@ -305,7 +322,7 @@ impl World {
                     Some(records) => records.into_iter().map(Lookup::Found).collect(),
                     None => vec![Lookup::Failed; self.setup.names.len()],
                 };
-                self.complete(node, 1, move |it, now| it.on_lookup(lookups, now));
+                self.complete(node, 1, move |ingress, now| ingress.on_lookup(lookups, now));
             }
             Action::Update {
                 slot,
@@ -320,8 +337,8 @@ impl World {
                 } else {
                     (Err(Failure::Timeout), 30)
                 };
-                self.complete(node, delay, move |it, now| {
-                    it.on_update(slot, update, result, now)
+                self.complete(node, delay, move |ingress, now| {
+                    ingress.on_update(slot, update, result, now)
                 });
             }
         }
@@ -342,7 +359,9 @@ impl World {
 
     fn receive(&mut self, node: usize, from: &NodeName, mut message: Message) {
         if let Message::Announce(announcement) = &mut message {
-            announcement.zone.take_if(|_| self.omits_usage);
+            if self.omits_usage {
+                announcement.zone = None;
+            }
             self.nodes[node].announced_zone =
                 announcement.zone.clone().map(|Usage { bucket, .. }| Usage {
                     bucket,
@@ -357,7 +376,10 @@ impl World {
         };
         let members = self.inputs(node).members;
         let now = self.now;
-        match (self.nodes[node].checker).on_request(from, &request, &members, now) {
+        match self.nodes[node]
+            .checker
+            .on_request(from, &request, &members, now)
+        {
             Admission::Start => {
                 let (result, delay) = self.check(node, request.address);
                 self.later(node, delay, move |world| {
@@ -379,12 +401,12 @@ impl World {
 
     /// The names of the running nodes that are active.
     pub fn active(&self) -> String {
-        let is_active = |it: &Ingress| it.dns_role() == Some(DnsRole::Active);
+        let is_active = |ingress: &Ingress| ingress.dns_role() == Some(DnsRole::Active);
         let nodes = self
             .nodes
             .iter()
-            .filter(|it| it.ingress.as_ref().is_some_and(is_active));
-        nodes.map(|it| it.name.as_str()).collect()
+            .filter(|node| node.ingress.as_ref().is_some_and(is_active));
+        nodes.map(|node| node.name.as_str()).collect()
     }
 
     /// The nodes that the first name has moved to since [`World::settle`], after `A`.
@@ -393,17 +415,19 @@ impl World {
         writers.dedup();
         writers[1..]
             .iter()
-            .map(|it| self.nodes[*it].name.as_str())
+            .map(|node| self.nodes[*node].name.as_str())
             .collect()
     }
 
     pub fn states(&self, node: usize) -> [FamilyState; 2] {
-        self.ingress(node).families(self.now).map(|it| it.state)
+        self.ingress(node)
+            .families(self.now)
+            .map(|family| family.state)
     }
 
     pub fn codes(&self, node: usize) -> Vec<Code> {
         let problems = self.ingress(node).problems(self.now);
-        let mut codes: Vec<Code> = problems.iter().map(|it| it.code()).collect();
+        let mut codes: Vec<Code> = problems.iter().map(|problem| problem.code()).collect();
         codes.dedup();
         codes
     }

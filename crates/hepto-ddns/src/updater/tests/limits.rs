@@ -1,5 +1,9 @@
 //! Refreshes, and rate limits that several clients share.
 
+use std::time::Duration;
+
+use hepto_base::Seconds;
+
 use super::*;
 
 #[test]
@@ -30,7 +34,10 @@ fn fixed_address_is_refreshed_within_the_rules_of_each_provider() {
             sim.settings
         );
         for pair in sim.updates.windows(2) {
-            assert!(days.contains(&((pair[1].0 - pair[0].0) / DAY)), "{pair:?}");
+            assert!(
+                days.contains(&(pair[1].0.duration_since(pair[0].0).as_secs() / DAY)),
+                "{pair:?}"
+            );
             assert_eq!(pair[0].1, pair[1].1);
         }
     }
@@ -39,7 +46,7 @@ fn fixed_address_is_refreshed_within_the_rules_of_each_provider() {
 #[test]
 fn failed_refresh_is_reported_and_retried() {
     let mut sim = Simulation::settled(Provider::Desec);
-    sim.now += 7 * DAY;
+    sim.now += Duration::from_secs(7 * DAY);
     sim.failure = Some(Failure::Timeout);
     assert!(sim.run(600) > 1);
     assert_eq!(sim.problem(), Some(Code::W_DDNS_UPDATE));
@@ -50,7 +57,7 @@ fn failed_refresh_is_reported_and_retried() {
 #[test]
 fn overdue_refresh_waits_for_a_family_that_comes_up_late() {
     let mut sim = Simulation::settled(Provider::Desec);
-    sim.now += 100 * DAY;
+    sim.now += Duration::from_secs(100 * DAY);
     sim.network.ipv4 = None;
     sim.restart();
     assert_eq!(sim.run(60), 0);
@@ -61,9 +68,9 @@ fn overdue_refresh_waits_for_a_family_that_comes_up_late() {
 #[test]
 fn retry_after_applies_to_both_families_and_repeated_ones_back_off() {
     let mut sim = Simulation::with_settings(Settings::example(Provider::Ovh));
-    sim.failure = Some(Failure::RateLimited(Some(500)));
+    sim.failure = Some(Failure::RateLimited(Some(Seconds(500))));
     assert_eq!(sim.run(505), 1);
-    sim.failure = Some(Failure::RateLimited(Some(0)));
+    sim.failure = Some(Failure::RateLimited(Some(Seconds(0))));
     assert!((10..20).contains(&sim.run(3600)));
 }
 

@@ -25,8 +25,8 @@ impl Server {
             Ipv4::Address(address) => address,
             Ipv4::Source => source,
         });
-        self.record.ipv4 = Vec::from_iter(ipv4);
-        self.record.ipv6 = Vec::from_iter(target.ipv6);
+        self.record.ipv4 = ipv4.into_iter().collect();
+        self.record.ipv6 = target.ipv6.into_iter().collect();
         ipv4.map_or(Receipt::Success, Receipt::Address)
     }
 
@@ -44,10 +44,10 @@ impl Server {
         if !self.ignores {
             let erases = self.erases || is_cleared || provider == Provider::Desec;
             if erases || ipv4.is_some() {
-                self.record.ipv4 = Vec::from_iter(ipv4);
+                self.record.ipv4 = ipv4.into_iter().collect();
             }
             if erases || ipv6.is_some() {
-                self.record.ipv6 = Vec::from_iter(ipv6);
+                self.record.ipv6 = ipv6.into_iter().collect();
             }
         }
         let addresses: Vec<_> = self

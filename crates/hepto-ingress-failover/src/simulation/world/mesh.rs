@@ -1,17 +1,19 @@
 //! What each node learns from the mesh, and how late.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_ddns::{Ipv4, Network};
 
 use super::World;
 use crate::{Inputs, Member};
 
 /// Time until the mesh notices that a peer is gone.
-const LIVENESS_TIMEOUT: u64 = 20;
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time until peers have observed a new address, and until an observation expires.
-const OBSERVATION_DELAY: u64 = 15;
-const OBSERVATION_TIMEOUT: u64 = 40;
+const OBSERVATION_DELAY: Duration = Duration::from_secs(15);
+const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl World {
     pub(super) fn update_mesh(&mut self, index: usize) {
@@ -20,7 +22,9 @@ impl World {
         for other in 0..self.nodes.len() {
             if other != index && self.is_connected(index, other) {
                 is_observed |= self.home(other) != home;
-                let ipv4 = self.nodes[other].reported.map(|it| IpAddr::V4(it.0));
+                let ipv4 = self.nodes[other]
+                    .reported
+                    .map(|(address, _)| IpAddr::V4(address));
                 let addresses = ipv4
                     .into_iter()
                     .chain(self.internet.ipv6(other).map(IpAddr::V6));
@@ -42,12 +46,12 @@ impl World {
     }
 
     pub(super) fn inputs(&self, index: usize) -> Inputs {
-        let member = |(&other, (at, addresses)): (&usize, &(u64, Vec<IpAddr>))| {
-            let is_live = self.now < at + LIVENESS_TIMEOUT;
+        let member = |(&other, (at, addresses)): (&usize, &(Timestamp, Vec<IpAddr>))| {
+            let is_live = self.now < *at + LIVENESS_TIMEOUT;
             Member {
                 name: self.nodes[other].mesh_name(),
                 is_live,
-                home: Some(self.home(other)).filter(|it| is_live && *it != self.home(index)),
+                home: Some(self.home(other)).filter(|home| is_live && *home != self.home(index)),
                 addresses: addresses.clone(),
             }
         };
@@ -55,9 +59,13 @@ impl World {
         Inputs {
             network: Network {
                 ipv4: Some(Ipv4::Source),
-                ipv6: Vec::from_iter(self.internet.ipv6(index)),
-                reported: self.nodes[index].reported.iter().map(|it| it.0).collect(),
-                has_remote_peer: members.iter().any(|it| it.home.is_some()),
+                ipv6: self.internet.ipv6(index).into_iter().collect(),
+                reported: self.nodes[index]
+                    .reported
+                    .iter()
+                    .map(|(address, _)| *address)
+                    .collect(),
+                has_remote_peer: members.iter().any(|member| member.home.is_some()),
             },
             is_behind_cgnat: self.internet.homes[self.home(index)].is_behind_cgnat,
             members,

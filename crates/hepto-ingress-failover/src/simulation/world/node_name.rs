@@ -33,7 +33,11 @@ impl World {
         let is_online = self.internet.homes[home].is_online;
         let usage = match &self.nodes[node].ingress {
             Some(ingress) => ingress.usage(at),
-            None => Vec::from_iter(self.nodes[node].announced_zone.clone()),
+            None => self.nodes[node]
+                .announced_zone
+                .clone()
+                .into_iter()
+                .collect(),
         };
         match client.poll(&self.inputs(node).network, &usage, 1, at) {
             Some((index, Action::Lookup)) => {
