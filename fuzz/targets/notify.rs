@@ -1,6 +1,7 @@
 //! A target's URL, and the pushes of another sender. Each line of the input is tried as both.
 #![no_main]
 
+use hepto_base::Timestamp;
 use hepto_fuzz as _;
 use hepto_notify::Endpoint;
 use hepto_notify::core::{Action, Notifier, Reachability};
@@ -13,7 +14,7 @@ fuzz_target!(|data: &[u8]| {
     notifier.inputs.members = masters.into_iter().map(member).collect();
     for (line, now) in data
         .split(|byte| *byte == b'\n')
-        .zip((600..9000).step_by(600))
+        .zip((600..9000).step_by(600).map(Timestamp))
     {
         drop(Endpoint::parse(&String::from_utf8_lossy(line)));
         if let Ok(push) = serde_json::from_slice(line) {

@@ -4,6 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
+use hepto_base::Timestamp;
 use hepto_base::plain_text;
 use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
@@ -150,7 +151,7 @@ impl Service {
         notifier: &mut Notifier,
         command: &Command,
         target: Option<Target>,
-        now: u64,
+        now: Timestamp,
     ) -> Result<(), Diagnostic> {
         let mut state = notifier.state.clone();
         let settings = &mut state.settings;
@@ -184,12 +185,22 @@ impl Service {
     }
 
     /// Changes nothing unless the mute is on disk.
-    fn mute(&self, notifier: &mut Notifier, mute: &ListedMute, now: u64) -> Result<(), Diagnostic> {
+    fn mute(
+        &self,
+        notifier: &mut Notifier,
+        mute: &ListedMute,
+        now: Timestamp,
+    ) -> Result<(), Diagnostic> {
         let mut state = notifier.state.clone();
         if state.settings.message_targets().next().is_none() {
             return Err(diagnostic!(E_NOTIFY_TARGET::none));
         }
-        (state.mutes).set(&mute.subject, mute.remaining_s, &notifier.inputs, now)?;
+        state.mutes.set(
+            &mute.subject,
+            mute.remaining_s.duration(),
+            &notifier.inputs,
+            now,
+        )?;
         self.save(&state)?;
         notifier.set_mutes(state.mutes);
         Ok(())

@@ -1,4 +1,4 @@
-//! The state machine of one sender. Times are seconds on a clock that never goes back, and no two
+//! The state machine of one sender. Times are on a clock that never goes back, and no two
 //! nodes' clocks need to agree.
 
 mod alerts;
@@ -12,12 +12,14 @@ mod paragraphs;
 mod replication;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_cluster_status::Node;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
-use self::alerts::Alerts;
+use self::alerts::{Alert, Alerts};
 use self::conditions::Conditions;
 use self::debounce::Debouncer;
 pub use self::delivery::{Delivery, Failure, Receipt};
@@ -26,15 +28,15 @@ use self::mutes::Mutes;
 pub use self::replication::Push;
 use crate::settings::{HEARTBEAT, Settings, Target};
 
-/// Seconds between an isolated sender's checks of its own Internet connection.
-const PROBE_INTERVAL: u64 = 60;
+/// The time between an isolated sender's checks of its own Internet connection.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What survives a restart.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct State {
     pub(crate) settings: Settings,
     pub(crate) alerts: Alerts,
-    pub(crate) saved_at: u64,
+    pub(crate) saved_at: Timestamp,
     retries: BTreeMap<String, delivery::Retry>,
     /// By target: what was wrong with the last message that it accepted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -64,16 +66,18 @@ pub struct Notifier {
     pub(crate) state: State,
     /// Counts the changes of the replicated state.
     generation: u64,
+    /// Counts the changes of `retries` and `flaws`, which are saved but not replicated.
     retry_changes: u64,
     /// When this node started, or last lacked an Internet connection.
-    connected_at: u64,
+    connected_at: Timestamp,
     downtimes: conditions::Downtimes,
     debouncer: Debouncer,
     peers: BTreeMap<String, replication::Peer>,
     /// The targets with a delivery in progress.
     in_flight: BTreeSet<String>,
-    next_heartbeat_at: u64,
-    next_probe_at: u64,
+    next_heartbeat_at: Timestamp,
+    next_probe_at: Timestamp,
+    /// No target has accepted a connection, so this node's own home is offline.
     has_probe_failed: bool,
 }
 
@@ -89,11 +93,12 @@ impl Notifier {
     }
 
     /// Continues from the stored state. A former master drops it.
-    pub(crate) fn restore(&mut self, state: State, now: u64) {
+    pub(crate) fn restore(&mut self, state: State, now: Timestamp) {
         self.connected_at = now;
         if self.is_master(&self.name) || state.settings.agents.contains_key(&self.name) {
             self.state = state;
         } else if state.settings.version > 0 {
+            // Saving the empty state deletes the file with its secrets.
             self.generation += 1;
         }
     }
@@ -102,11 +107,14 @@ impl Notifier {
     pub fn set_settings(&mut self, settings: Settings) {
         let old = std::mem::replace(&mut self.state.settings, settings).targets;
         let new = &self.state.settings.targets;
-        let is_kept = |name: &str| new.iter().any(|it| it.name == name && old.contains(it));
+        let is_kept = |name: &str| {
+            new.iter()
+                .any(|target| target.name == name && old.contains(target))
+        };
         self.state.flaws.retain(|name, _| is_kept(name));
         self.state.retries.clear();
         self.generation += 1;
-        self.next_heartbeat_at = 0;
+        self.next_heartbeat_at = Timestamp::EPOCH;
     }
 
     /// Replaces the mutes.
@@ -116,17 +124,17 @@ impl Notifier {
     }
 
     /// Advances the time.
-    pub fn poll(&mut self, now: u64) -> Vec<Action> {
+    pub fn poll(&mut self, now: Timestamp) -> Vec<Action> {
         let mut actions = Vec::new();
         if !self.is_configured() {
             return actions;
         }
-        let targets = Vec::from_iter(
-            self.state
-                .settings
-                .message_targets()
-                .map(|target| &*target.name),
-        );
+        let targets: Vec<_> = self
+            .state
+            .settings
+            .message_targets()
+            .map(|target| &*target.name)
+            .collect();
         self.state.alerts.prune(&targets, now);
         self.state.mutes.prune(now);
         if !targets.is_empty() {
@@ -137,33 +145,47 @@ impl Notifier {
         actions
     }
 
-    fn update_alerts(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let has_older_sender = self.inputs.status.nodes.iter().any(|node| {
-            self.is_sender(&node.name) && node.reports(|summary| summary.omitted_problems.is_none())
-        });
+    fn update_alerts(&mut self, now: Timestamp, actions: &mut Vec<Action>) {
+        let has_older_sender = self.has_older_sender();
         let mut conditions =
             Conditions::observe(&self.inputs, has_older_sender, &mut self.downtimes, now);
         conditions.mute(&self.state.mutes, &self.inputs, now);
-        let alerts = &mut self.state.alerts;
-        let is_open = |key| alerts.0.get(key).is_some_and(alerts::Alert::is_open);
-        if !self.inputs.is_isolated() || conditions.present.keys().all(is_open) {
+        if !self.needs_probe(&conditions) {
             self.has_probe_failed = false;
         } else if now >= self.next_probe_at {
             self.next_probe_at = now + PROBE_INTERVAL;
-            actions.push(Action::Probe(
-                self.state.settings.message_targets().cloned().collect(),
-            ));
+            let targets = self.state.settings.message_targets().cloned().collect();
+            actions.push(Action::Probe(targets));
         }
         if self.has_probe_failed {
             // This home is the one that is offline, so its observations are void.
             self.debouncer = Debouncer::default();
             self.connected_at = now;
-        } else if self
+            return;
+        }
+        let alerts = &mut self.state.alerts;
+        if self
             .debouncer
             .update(alerts, &conditions, &self.inputs, now)
         {
             self.generation += 1;
         }
+    }
+
+    /// Whether a sender runs a release that sees fewer problems of each code. Its summary does not
+    /// count the omitted ones.
+    fn has_older_sender(&self) -> bool {
+        self.inputs.status.nodes.iter().any(|node| {
+            self.is_sender(&node.name) && node.reports(|summary| summary.omitted_problems.is_none())
+        })
+    }
+
+    /// Whether to check this node's own Internet connection. A node that reaches no other home cannot
+    /// tell which side is offline. That matters only while a condition could still open an alert.
+    fn needs_probe(&self, conditions: &Conditions) -> bool {
+        let alerts = &self.state.alerts.0;
+        let has_open_alert = |key: &String| alerts.get(key).is_some_and(Alert::is_open);
+        self.inputs.is_isolated() && !conditions.present.keys().all(has_open_alert)
     }
 
     /// Reports the result of an [`Action::Probe`].
@@ -196,16 +218,13 @@ impl Notifier {
         if self.has_heartbeat() && self.is_undeliverable() {
             problems.push(diagnostic!(W_NOTIFY_DELIVERY::no_heartbeat));
         }
-        problems.extend(
-            self.has_probe_failed
-                .then(|| diagnostic!(W_NOTIFY_DELIVERY::isolated)),
-        );
+        if self.has_probe_failed {
+            problems.push(diagnostic!(W_NOTIFY_DELIVERY::isolated));
+        }
         for (node, peer) in self.peers.iter().filter(|(node, _)| self.is_sender(node)) {
-            problems.extend(
-                peer.error
-                    .iter()
-                    .map(|error| diagnostic!(W_NOTIFY_SYNC, node, error)),
-            );
+            if let Some(error) = &peer.error {
+                problems.push(diagnostic!(W_NOTIFY_SYNC, node, error));
+            }
         }
         let is_one_home = self.inputs.is_one_home();
         problems.extend(self.suggested_sender().map(|node| match is_one_home {
@@ -226,7 +245,7 @@ impl Notifier {
     /// Returns an agent to approve, if no other sender would report this one's outage. It is in
     /// another home if there is one.
     pub(crate) fn suggested_sender(&self) -> Option<String> {
-        let mut nodes = Vec::from_iter(self.inputs.remote_nodes());
+        let mut nodes: Vec<_> = self.inputs.remote_nodes().collect();
         if nodes.is_empty() {
             let all = self.inputs.status.nodes.iter();
             nodes.extend(all.filter(|node| node.name != self.name));

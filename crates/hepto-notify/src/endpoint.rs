@@ -126,7 +126,10 @@ fn parse(url: &str) -> Result<Endpoint, &'static str> {
         .scheme_str()
         .zip(uri.authority())
         .ok_or("it has no scheme")?;
-    let (user, server) = (authority.as_str().rsplit_once('@')).unwrap_or(("", authority.as_str()));
+    let (user, server) = authority
+        .as_str()
+        .rsplit_once('@')
+        .unwrap_or(("", authority.as_str()));
     let host = authority.host();
     if host.is_empty() || (server != host && uri.port().is_none()) {
         return Err(BAD_HOST);
@@ -192,8 +195,12 @@ fn discord(url: String, path: &str) -> Result<Protocol, &'static str> {
 fn telegram(url: &str) -> Result<Protocol, &'static str> {
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    let parameters = Vec::from_iter(pairs.map(|(key, value)| (decode(key), decode(value))));
-    let has_chat = (parameters.iter()).any(|(key, value)| key == "chat_id" && !value.is_empty());
+    let parameters: Vec<_> = pairs
+        .map(|(key, value)| (decode(key), decode(value)))
+        .collect();
+    let has_chat = parameters
+        .iter()
+        .any(|(key, value)| key == "chat_id" && !value.is_empty());
     if !has_chat || !url.to_ascii_lowercase().ends_with("/sendmessage") {
         return Err("its host must be followed by /botTOKEN/sendMessage?chat_id=ID");
     }
@@ -206,12 +213,10 @@ fn smtp(uri: &Uri, is_encrypted: bool) -> Result<Protocol, &'static str> {
     let mut from = None;
     let mut to = Vec::new();
     let mut client_name = None;
-    for parameter in uri
-        .query()
-        .filter(|_| uri.path() == "/")
-        .ok_or(USAGE)?
-        .split('&')
-    {
+    if uri.path() != "/" {
+        return Err(USAGE);
+    }
+    for parameter in uri.query().ok_or(USAGE)?.split('&') {
         match parameter.split_once('=') {
             Some(("from", value)) => from = Some(address(value)?),
             Some(("to", value)) => to.push(address(value)?),
@@ -232,7 +237,10 @@ fn smtp(uri: &Uri, is_encrypted: bool) -> Result<Protocol, &'static str> {
 fn host_name(name: &str) -> Result<String, &'static str> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
     let is_valid = !name.is_empty() && name.bytes().all(is_allowed);
-    (is_valid.then(|| name.into())).ok_or("ehlo= must be a host name")
+    if !is_valid {
+        return Err("ehlo= must be a host name");
+    }
+    Ok(name.into())
 }
 
 /// Accepts only addresses that need no quoting in a header. lettre's parser would link IDNA tables.

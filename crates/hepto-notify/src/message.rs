@@ -25,7 +25,7 @@ impl Message {
             let lines = lines
                 .iter()
                 .map(|line| sanitize(line, MAX_LINE_BYTES) + "\n");
-            let paragraph = String::from_iter(lines) + "\n";
+            let paragraph = lines.collect::<String>() + "\n";
             if body.len() + paragraph.len() > MAX_BODY_BYTES {
                 body += &translate(
                     &text!(notify_more, count = paragraphs.len() - index),
@@ -49,8 +49,10 @@ impl Message {
 }
 
 pub fn translate(text: &Text, french: bool) -> String {
-    let translation = text.french().filter(|_| french);
-    translation.map_or_else(|| text.to_string(), |translation| translation.text)
+    match text.french() {
+        Some(translation) if french => translation.text,
+        _ => text.to_string(),
+    }
 }
 
 /// Returns one line. An `@` within a word remains, as in `systemctl start hepto-node@mars`.

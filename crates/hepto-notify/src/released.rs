@@ -17,10 +17,12 @@ fn state_is_preserved_and_the_settings_stay_authentic() {
         let settings = &state.settings;
         let key = std::fs::read(release.join("stored/notify.key")).unwrap();
         assert!(settings.is_signed_with(&key));
-        assert_eq!(Vec::from_iter(settings.agents.keys()), ["pluto"]);
+        assert_eq!(settings.agents.keys().collect::<Vec<_>>(), ["pluto"]);
         let targets = settings.targets.iter();
         assert_eq!(
-            Vec::from_iter(targets.map(|target| (&*target.name, target.french))),
+            targets
+                .map(|target| (&*target.name, target.french))
+                .collect::<Vec<_>>(),
             [
                 ("webhook", true),
                 ("webhook-2", false),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hepto_base::{plain_text, table};
+use hepto_base::{Seconds, Timestamp, plain_text, table};
 use hepto_diagnostic::{Diagnostic, duration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -51,11 +51,15 @@ pub struct ListedMute {
     /// A node, an application, `NAMESPACE/NAME`, a site or a message code.
     pub subject: String,
     /// The seconds until the mute ends.
-    pub remaining_s: u64,
+    pub remaining_s: Seconds,
 }
 
 impl NotifyReport {
-    pub(crate) fn new(notifier: &Notifier, problems: Vec<Diagnostic>, now: u64) -> NotifyReport {
+    pub(crate) fn new(
+        notifier: &Notifier,
+        problems: Vec<Diagnostic>,
+        now: Timestamp,
+    ) -> NotifyReport {
         let list = |target: &Target| ListedTarget {
             name: target.name.clone(),
             host: Endpoint::parse(&target.url).map_or(String::new(), |endpoint| endpoint.host),
@@ -76,10 +80,12 @@ impl NotifyReport {
                 .collect(),
             suggested_sender: notifier.suggested_sender(),
             one_home: notifier.inputs.is_one_home(),
-            mutes: Vec::from_iter(mutes.map(|(subject, remaining_s)| ListedMute {
-                subject: plain_text(subject),
-                remaining_s,
-            })),
+            mutes: mutes
+                .map(|(subject, remaining)| ListedMute {
+                    subject: plain_text(subject),
+                    remaining_s: remaining.into(),
+                })
+                .collect(),
             problems,
         }
     }
@@ -110,7 +116,7 @@ impl NotifyReport {
             );
         }
         for mute in &self.mutes {
-            let remaining = Duration::from_secs(mute.remaining_s.next_multiple_of(60));
+            let remaining = Duration::from_secs(mute.remaining_s.0.next_multiple_of(60));
             text += &format!(
                 "Muted for {}: {}\n",
                 duration::short(remaining),

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use hepto_base::sync::lock;
-use hepto_base::{PersistentClock, StateFile};
+use hepto_base::{PersistentClock, StateFile, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_rpc::{Members, Request};
 use tokio::runtime::Handle;
@@ -172,15 +172,15 @@ impl Service {
     }
 
     /// Changes the notifier and saves its state. On a full disk, it continues from memory.
-    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Notifier, u64) -> T) -> T {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Notifier, Timestamp) -> T) -> T {
         let mut notifier = lock(&self.notifier);
-        let now = self.clock.now() + (self.started.elapsed() * (self.speed - 1)).as_secs();
+        let now = self.clock.now() + self.started.elapsed() * (self.speed - 1);
         let result = change(&mut notifier, now);
         self.publish(&mut notifier, now);
         result
     }
 
-    fn publish(&self, notifier: &mut Notifier, now: u64) {
+    fn publish(&self, notifier: &mut Notifier, now: Timestamp) {
         let mut file_problem = lock(&self.file_problem);
         if self.saved_change_count.load(Relaxed) != notifier.change_count() {
             notifier.state.saved_at = now;

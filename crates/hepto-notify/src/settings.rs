@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
@@ -56,11 +57,10 @@ impl Target {
     fn key(&self) -> String {
         match &*self.name {
             HEARTBEAT => HEARTBEAT.into(),
-            _ => String::from_iter(
-                Sha256::digest(&self.url)
-                    .iter()
-                    .map(|it| format!("{it:02x}")),
-            ),
+            _ => Sha256::digest(&self.url)
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect(),
         }
     }
 }
@@ -93,7 +93,9 @@ impl Settings {
     }
 
     pub(crate) fn message_targets(&self) -> impl Iterator<Item = &Target> {
-        (self.targets.iter()).filter(|target| target.name != HEARTBEAT)
+        self.targets
+            .iter()
+            .filter(|target| target.name != HEARTBEAT)
     }
 
     /// The MAC breaks a tie between two masters.
@@ -113,17 +115,19 @@ impl Settings {
     }
 
     /// Makes this the version after `previous`, and records what differs from that.
-    pub(crate) fn revise(&mut self, previous: &Settings, key: &[u8], now: u64) {
+    pub(crate) fn revise(&mut self, previous: &Settings, key: &[u8], now: Timestamp) {
         self.sign(key, now);
         let mut history = previous.history();
-        let mut keys = Vec::from_iter(
-            self.targets
-                .iter()
-                .chain(&previous.targets)
-                .map(Target::key),
-        );
+        let mut keys: Vec<_> = self
+            .targets
+            .iter()
+            .chain(&previous.targets)
+            .map(Target::key)
+            .collect();
         keys.retain(|key| self.target(key) != previous.target(key));
-        keys.extend((self.agents != previous.agents).then(|| AGENTS.into()));
+        if self.agents != previous.agents {
+            keys.push(AGENTS.into());
+        }
         history
             .versions
             .extend(keys.into_iter().map(|key| (key, self.version)));
@@ -137,7 +141,7 @@ impl Settings {
     }
 
     /// Returns the next version, if these settings lack changes that the `older` ones have.
-    pub(crate) fn merge(&self, older: &Settings, key: &[u8], now: u64) -> Option<Settings> {
+    pub(crate) fn merge(&self, older: &Settings, key: &[u8], now: Timestamp) -> Option<Settings> {
         let mut history = self.history();
         let mut missing = older.history().versions;
         missing
@@ -161,8 +165,8 @@ impl Settings {
         Some(merged)
     }
 
-    fn sign(&mut self, key: &[u8], now: u64) {
-        self.version = self.version.saturating_add(1).max(now);
+    fn sign(&mut self, key: &[u8], now: Timestamp) {
+        self.version = self.version.saturating_add(1).max(now.0);
         self.mac = self.hmac(key).finalize().into_bytes().to_vec();
     }
 
@@ -181,7 +185,7 @@ impl Settings {
 mod tests {
     use super::*;
 
-    fn edited(previous: &Settings, now: u64, edit: impl FnOnce(&mut Settings)) -> Settings {
+    fn edited(previous: &Settings, now: Timestamp, edit: impl FnOnce(&mut Settings)) -> Settings {
         let mut settings = previous.clone();
         edit(&mut settings);
         settings.revise(previous, b"key", now);
@@ -199,23 +203,27 @@ mod tests {
 
     #[test]
     fn independent_changes_are_merged_unless_an_earlier_release_made_the_later_one() {
-        let mut start = edited(&Settings::default(), 1, add("old"));
+        let mut start = edited(&Settings::default(), Timestamp(1), add("old"));
         start.agents.insert("pluto".into(), "identity".into());
-        let first = edited(&start, 2, |settings| {
+        let first = edited(&start, Timestamp(2), |settings| {
             settings.targets.clear();
             settings.agents.clear();
             add("first")(settings);
         });
-        let mut second = edited(&start, 3, add("second"));
-        let merged = second.merge(&first, b"key", 3).unwrap();
-        let targets = Vec::from_iter(merged.targets.iter().map(|it| (&*it.name, &*it.url)));
+        let mut second = edited(&start, Timestamp(3), add("second"));
+        let merged = second.merge(&first, b"key", Timestamp(3)).unwrap();
+        let targets: Vec<_> = merged
+            .targets
+            .iter()
+            .map(|target| (&*target.name, &*target.url))
+            .collect();
         assert_eq!(targets, [("ntfy-2", "second"), ("ntfy", "first")]);
         assert!(merged.agents.is_empty() && merged.supersedes(&second));
         for older in [&start, &first, &second] {
-            assert!(merged.merge(older, b"key", 4).is_none());
+            assert!(merged.merge(older, b"key", Timestamp(4)).is_none());
         }
         second.history = None;
-        assert!(second.merge(&first, b"key", 4).is_none());
+        assert!(second.merge(&first, b"key", Timestamp(4)).is_none());
     }
 
     #[test]
@@ -234,7 +242,9 @@ mod tests {
         }
         assert!(add("ntfy", 7).is_err());
         let targets = settings.targets.iter().take(3);
-        let targets = Vec::from_iter(targets.map(|target| (&*target.name, &*target.url)));
+        let targets: Vec<_> = targets
+            .map(|target| (&*target.name, &*target.url))
+            .collect();
         assert_eq!(targets, [("ntfy", "0"), (HEARTBEAT, "6"), ("ntfy-2", "1")]);
     }
 }

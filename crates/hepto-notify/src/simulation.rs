@@ -4,7 +4,9 @@
 mod scenarios;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_cluster_status::{Application, ClusterStatus, Inventory, Node, Problem, Site, Summary};
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -12,7 +14,7 @@ use rand_core::{Rng, SeedableRng};
 use crate::core::{Action, Failure, Inputs, Notifier, Reachability, Receipt};
 use crate::settings::{HEARTBEAT, Settings, Target};
 
-const STEP: u64 = 10;
+const STEP: Duration = Duration::from_secs(10);
 /// Names and homes. The first is the master, and the last two share a home.
 const NODES: [(&str, &str); 4] = [
     ("mars", "a"),
@@ -35,7 +37,7 @@ struct Machine {
     notifier: Notifier,
     /// The saved state, and its change count.
     disk: (Vec<u8>, u64),
-    clock_offset: u64,
+    clock_offset: Duration,
     is_off: bool,
     is_disconnected: bool,
     is_paused: bool,
@@ -47,13 +49,13 @@ struct Machine {
     /// With this, the monitor rejects the heartbeat, and messages arrive only in part.
     flaw: Option<&'static str>,
     /// When a change of each session will be noticed.
-    notices_at: BTreeMap<usize, u64>,
+    notices_at: BTreeMap<usize, Timestamp>,
     traffic: usize,
 }
 
 struct Simulation {
     rng: ChaCha8Rng,
-    now: u64,
+    now: Timestamp,
     machines: Vec<Machine>,
     /// Two nodes that reach the Internet, but not each other.
     partition: Option<[usize; 2]>,
@@ -115,13 +117,13 @@ impl Simulation {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let machine = |index| Machine {
             notifier: notifier(index, count),
-            clock_offset: 1_000_000 + u64::from(rng.next_u32()),
+            clock_offset: Duration::from_secs(1_000_000 + u64::from(rng.next_u32())),
             ..Machine::default()
         };
         let machines = (0..count).map(machine).collect();
         let mut simulation = Simulation {
             rng,
-            now: 0,
+            now: Timestamp::EPOCH,
             machines,
             partition: None,
             messages: Vec::new(),
@@ -149,7 +151,7 @@ impl Simulation {
         self.rng.next_u64() % limit
     }
 
-    fn clock(&self, index: usize) -> u64 {
+    fn clock(&self, index: usize) -> Timestamp {
         self.now + self.machines[index].clock_offset
     }
 
@@ -168,7 +170,7 @@ impl Simulation {
 
     /// Returns the messages of the next minutes.
     fn run(&mut self, minutes: u64) -> Vec<String> {
-        for _ in 0..minutes * 60 / STEP {
+        for _ in 0..minutes * 60 / STEP.as_secs() {
             self.now += STEP;
             let count = self.machines.len();
             let first = self.random(4) as usize;
@@ -230,7 +232,7 @@ impl Simulation {
                 failing_over: source.is_failing_over,
                 ..Summary::default()
             };
-            let lag = if other == index { 0 } else { self.random(50) };
+            let lag = Duration::from_secs(if other == index { 0 } else { self.random(50) });
             let Machine {
                 notifier,
                 notices_at,
@@ -242,7 +244,11 @@ impl Simulation {
                 notices_at.remove(&other);
             }
             let node = &mut notifier.inputs.status.nodes[other];
-            node.offline_s = Some(node.offline_s.unwrap_or(0) + STEP);
+            node.offline_s = Some(
+                node.offline_s
+                    .unwrap_or_default()
+                    .saturating_add(STEP.into()),
+            );
             if actual == Reachability::Online {
                 node.summary = Some(summary);
                 node.offline_s = None;
@@ -264,15 +270,18 @@ impl Simulation {
                     self.machines[index].notifier.on_pushed(&to, result, now);
                 }
                 Action::Deliver(delivery) => {
-                    let rejection = machine.rejection.filter(|_| delivery.target.name == "ntfy");
-                    let rejection = rejection.or(machine.is_disconnected.then_some(0));
+                    let rejection = match machine.rejection {
+                        Some(retry_after) if delivery.target.name == "ntfy" => Some(retry_after),
+                        _ if machine.is_disconnected => Some(0),
+                        _ => None,
+                    };
                     match rejection {
                         Some(_) => self.rejected += 1,
                         None if delivery.target.name == HEARTBEAT => self.heartbeats += 1,
                         None => self.messages.push(delivery.message.body.clone()),
                     }
                     let failure = rejection.map(|retry_after| Failure {
-                        retry_after,
+                        retry_after: Duration::from_secs(retry_after),
                         ..Failure::new("HTTP 429")
                     });
                     machine.traffic += HTTPS_BYTES;

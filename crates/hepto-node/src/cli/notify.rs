@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use hepto_base::Seconds;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::{confirmed, has_terminal, print_report};
 use hepto_diagnostic::{Exit, diagnostic};
@@ -142,7 +143,7 @@ pub fn run(subcommand: NotifyCommand) -> anyhow::Result<ExitCode> {
             duration,
             common,
         } => {
-            let remaining_s = duration.as_secs();
+            let remaining_s = Seconds(duration.as_secs());
             command.mute = Some(ListedMute {
                 subject,
                 remaining_s,
@@ -152,7 +153,7 @@ pub fn run(subcommand: NotifyCommand) -> anyhow::Result<ExitCode> {
         NotifyCommand::Unmute { subject, common } => {
             command.mute = Some(ListedMute {
                 subject,
-                remaining_s: 0,
+                remaining_s: Seconds(0),
             });
             common
         }

@@ -3,20 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_cluster_status::Problem;
 use hepto_diagnostic::{Code, text};
 use serde::{Deserialize, Serialize};
 
 use crate::message::{MAX_LINE_BYTES, sanitize, translate};
 
-pub const HOUR: u64 = 3600;
-pub const DAY: u64 = 24 * HOUR;
+pub const HOUR: Duration = Duration::from_hours(1);
+pub const DAY: Duration = Duration::from_hours(24);
 /// Applies to offline nodes and to problems separately.
 pub const MAX_ALERTS: usize = 256;
-/// An alert that has not changed for this many seconds is dropped, even if undelivered.
-const RETENTION: u64 = 7 * DAY;
-/// A message that is later than this many seconds says so.
-const NOTABLE_DELAY: u64 = 600;
+/// An alert that has not changed for this long is dropped, even if undelivered.
+const RETENTION: Duration = Duration::from_hours(7 * 24);
+/// A message that is later than this says so.
+const NOTABLE_DELAY: Duration = Duration::from_secs(600);
 
 /// The kind of an alert's latest message. The order breaks ties between senders.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub struct Alert {
     /// How often the condition has started without a quiet day in between.
     pub episodes: u8,
     /// By the clock of the node that holds this copy.
-    pub changed_at: u64,
+    pub changed_at: Timestamp,
     pub node: String,
     /// Dropped once a closed alert has reached all targets.
     pub problem: Option<Problem>,
@@ -65,8 +66,8 @@ impl Alert {
         matches!(self.phase, Phase::Firing | Phase::Reminder)
     }
 
-    pub fn age(&self, now: u64) -> u64 {
-        now.saturating_sub(self.changed_at)
+    pub fn age(&self, now: Timestamp) -> Duration {
+        now.duration_since(self.changed_at)
     }
 
     /// A target's own failure goes only to the others.
@@ -76,20 +77,18 @@ impl Alert {
     }
 
     /// Returns its paragraph of a message.
-    pub fn lines(&self, french: bool, now: u64) -> Vec<String> {
+    pub fn lines(&self, french: bool, now: Timestamp) -> Vec<String> {
         let Some(problem) = &self.problem else {
             return Vec::new();
         };
-        let what = problem
-            .what_fr
-            .as_ref()
-            .filter(|_| french)
-            .unwrap_or(&problem.what);
-        let fix = problem
-            .fix_fr
-            .as_ref()
-            .filter(|_| french)
-            .or(problem.fix.as_ref());
+        let what = match &problem.what_fr {
+            Some(translation) if french => translation,
+            _ => &problem.what,
+        };
+        let fix = match &problem.fix_fr {
+            Some(translation) if french => Some(translation),
+            _ => problem.fix.as_ref(),
+        };
         let is_own = !problem.is_about_application();
         let what = if is_own && what.split(' ').next() != Some(&self.node) {
             format!("{}: {what}", self.node)
@@ -105,26 +104,35 @@ impl Alert {
             // A phone may show only the first line, in which the old text would read as current.
             Phase::Resolved => {
                 let code = &problem.code;
-                let ended = match if is_own {
+                let subject = if is_own {
                     Some(&*self.node)
                 } else {
                     problem.subject()
-                } {
+                };
+                let ended = match subject {
                     Some(subject) => text!(notify_ended, subject, code),
                     None => text!(notify_ended_for_application, code),
                 };
-                Vec::from([ended, text!(notify_earlier, what)].map(|it| translate(&it, french)))
+                Vec::from([ended, text!(notify_earlier, what)].map(|line| translate(&line, french)))
             }
         };
-        let fix = fix.filter(|_| self.phase != Phase::Resolved);
-        let delay = Duration::from_secs(self.age(now));
-        let notes = [
-            (fix.is_some() && is_workload_or_site(problem)).then(|| text!(notify_administrator)),
-            fix.map(|fix| text!(notify_fix, fix = format!("{fix} [{}]", problem.code))),
-            (self.phase == Phase::Flapping).then(|| text!(notify_flapping)),
-            (delay.as_secs() > NOTABLE_DELAY).then(|| text!(notify_delayed, delay)),
-        ];
-        lines.extend(notes.iter().flatten().map(|note| translate(note, french)));
+        let mut notes = Vec::new();
+        if let Some(fix) = fix
+            && self.phase != Phase::Resolved
+        {
+            if is_workload_or_site(problem) {
+                notes.push(text!(notify_administrator));
+            }
+            notes.push(text!(notify_fix, fix = format!("{fix} [{}]", problem.code)));
+        }
+        if self.phase == Phase::Flapping {
+            notes.push(text!(notify_flapping));
+        }
+        let delay = self.age(now);
+        if delay > NOTABLE_DELAY {
+            notes.push(text!(notify_delayed, delay));
+        }
+        lines.extend(notes.iter().map(|note| translate(note, french)));
         lines
     }
 }
@@ -165,10 +173,10 @@ impl Alerts {
     }
 
     /// Merges the table that another sender sent at `sent_at` by its own clock.
-    pub fn merge(&mut self, other: Alerts, sent_at: u64, now: u64) -> bool {
+    pub fn merge(&mut self, other: Alerts, sent_at: Timestamp, now: Timestamp) -> bool {
         let mut has_changed = false;
         for (key, mut theirs) in other.0 {
-            theirs.changed_at = now.saturating_sub(theirs.age(sent_at));
+            theirs.changed_at = now - theirs.age(sent_at);
             let version = (theirs.revision, theirs.phase);
             match self.0.get_mut(&key) {
                 Some(ours) if (ours.revision, ours.phase) > version => {}
@@ -183,7 +191,7 @@ impl Alerts {
     }
 
     /// Drops what no target needs any more. Every sender does so by itself.
-    pub fn prune(&mut self, targets: &[&str], now: u64) {
+    pub fn prune(&mut self, targets: &[&str], now: Timestamp) {
         self.0.retain(|_, alert| {
             if !alert.is_open() && !targets.iter().any(|target| alert.is_pending(target)) {
                 alert.problem = None;
@@ -195,7 +203,7 @@ impl Alerts {
     /// Returns the queue of a target: new alerts first, and among them offline nodes.
     pub fn pending(&self, target: &str) -> Vec<(&String, &Alert)> {
         let pending = self.0.iter().filter(|(_, alert)| alert.is_pending(target));
-        let mut pending = Vec::from_iter(pending);
+        let mut pending: Vec<_> = pending.collect();
         pending.sort_by_key(|(key, alert)| (alert.phase, !is_outage(key)));
         pending
     }

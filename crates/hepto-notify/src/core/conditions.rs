@@ -1,7 +1,9 @@
 //! Selects the conditions in the cluster's status that deserve an alert.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_cluster_status::{ClusterStatus, Node, Problem};
 use hepto_diagnostic::{Code, diagnostic};
 
@@ -11,8 +13,8 @@ use super::mutes::Mutes;
 use super::outage::{dependents, offline};
 use crate::settings::HEARTBEAT;
 
-/// Seconds after an outage or a pause in which pods start and backups catch up.
-const RECOVERY_PERIOD: u64 = 300;
+/// The time after an outage or a pause in which pods start and backups catch up.
+const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
 /// For each node, so that one cause cannot fill the table of alerts.
 const MAX_PER_CODE: usize = 64;
 /// A sender of an earlier release sees no more, and would report the others as resolved.
@@ -42,8 +44,14 @@ const CLUSTER_WIDE: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE PULL ADMIN UPGRAD
 /// Problems whose wording changes as they get worse. Their subject contains a slash or a dot.
 const KEYED_BY_SUBJECT: &str = "VOLUME-LATE WORKLOAD INGRESS-CERTIFICATE";
 
-/// The first and last time of each node's current series of outages and pauses.
-pub type Downtimes = BTreeMap<String, (u64, u64)>;
+/// Each node's current series of outages and pauses.
+pub type Downtimes = BTreeMap<String, Downtime>;
+
+/// When a node was first and last seen offline or paused.
+pub struct Downtime {
+    first: Timestamp,
+    last: Timestamp,
+}
 
 /// The conditions at one instant.
 #[derive(Default)]
@@ -67,7 +75,7 @@ impl Conditions {
         inputs: &Inputs,
         has_older_sender: bool,
         downtimes: &mut Downtimes,
-        now: u64,
+        now: Timestamp,
     ) -> Conditions {
         let status = &inputs.status;
         let mut conditions = Conditions {
@@ -89,7 +97,7 @@ impl Conditions {
             match inputs.reachability(&node.name) {
                 Reachability::Online => conditions.add_problems(node, node.name == status.node),
                 // Its owner may have paused it in order to turn it off.
-                Reachability::Offline if !is_paused(node) || node.offline_s > Some(DAY) => {
+                Reachability::Offline if !is_paused(node) || node.offline_s > Some(DAY.into()) => {
                     let condition = (node.name.clone(), offline(status, node));
                     conditions.present.insert(node.name.clone(), condition);
                 }
@@ -100,12 +108,14 @@ impl Conditions {
     }
 
     /// An event is sent regardless: it may report lost writes, and is not repeated.
-    pub fn mute(&mut self, mutes: &Mutes, inputs: &Inputs, now: u64) {
+    pub fn mute(&mut self, mutes: &Mutes, inputs: &Inputs, now: Timestamp) {
         self.present.retain(|key, (node, problem)| {
             // A cluster-wide problem has only the first of the nodes that report it.
             let node = (!key.starts_with('*')).then_some(&**node);
             let is_muted = !is_event(problem) && mutes.covers(node, problem, inputs, now);
-            self.muted.extend(is_muted.then(|| key.clone()));
+            if is_muted {
+                self.muted.insert(key.clone());
+            }
             !is_muted
         });
     }
@@ -185,17 +195,19 @@ fn stopped_by_disk(status: &ClusterStatus, node: &Node) -> Vec<String> {
 
 /// Returns the nodes that are offline, paused or recovering. Outages that are too short for an
 /// alert hide their consequences for one day at most.
-fn down_nodes<'a>(inputs: &'a Inputs, downtimes: &mut Downtimes, now: u64) -> Vec<&'a Node> {
-    downtimes.retain(|_, (_, last)| now < *last + HOUR);
+fn down_nodes<'a>(inputs: &'a Inputs, downtimes: &mut Downtimes, now: Timestamp) -> Vec<&'a Node> {
+    downtimes.retain(|_, series| now < series.last + HOUR);
     let is_down = |node: &&Node| {
         if inputs.reachability(&node.name) == Reachability::Offline || is_paused(node) {
-            let is_lasting = is_paused(node) || node.offline_s >= Some(RECOVERY_PERIOD);
-            let series = downtimes.get(&node.name).filter(|_| !is_lasting);
-            let first = series.map_or(now, |(first, _)| *first);
-            downtimes.insert(node.name.clone(), (first, now));
+            let is_lasting = is_paused(node) || node.offline_s >= Some(RECOVERY_PERIOD.into());
+            let first = match downtimes.get(&node.name) {
+                Some(series) if !is_lasting => series.first,
+                _ => now,
+            };
+            downtimes.insert(node.name.clone(), Downtime { first, last: now });
         }
         let series = downtimes.get(&node.name);
-        series.is_some_and(|(first, last)| now < first + DAY && now < last + RECOVERY_PERIOD)
+        series.is_some_and(|series| now < series.first + DAY && now < series.last + RECOVERY_PERIOD)
     };
     inputs.status.nodes.iter().filter(is_down).collect()
 }
@@ -216,11 +228,11 @@ fn key(node: &str, problem: &Problem) -> String {
     }
     // The cause after the colon may change while the problem lasts.
     let summary = problem.what.split(": ").next().unwrap_or_default();
-    let subject = problem
-        .subject()
-        .filter(|_| is_listed(problem, KEYED_BY_SUBJECT));
     let mut stable = problem.clone();
-    stable.what = subject.unwrap_or(summary).into();
+    stable.what = match problem.subject() {
+        Some(subject) if is_listed(problem, KEYED_BY_SUBJECT) => subject.into(),
+        _ => summary.into(),
+    };
     format!("* {}", stable.key())
 }
 
@@ -248,7 +260,7 @@ mod tests {
 
     #[test]
     fn nouns_are_not_names() {
-        let names = Vec::from_iter(names("the site a.test: the Service blog/web"));
+        let names: Vec<_> = names("the site a.test: the Service blog/web").collect();
         assert_eq!(names, ["the", "a.test", "the", "blog"]);
     }
 

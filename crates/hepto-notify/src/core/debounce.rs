@@ -1,49 +1,57 @@
 //! Decides when a condition has lasted, or been absent, long enough for a message.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_cluster_status::Problem;
 use hepto_diagnostic::Code;
 
-use super::alerts::{Alert, Alerts, DAY, HOUR, Phase, is_outage};
+use super::alerts::{Alert, Alerts, DAY, Phase, is_outage};
 use super::conditions::{Conditions, is_event};
 use super::inputs::Inputs;
 
-/// Seconds until a change causes a message, and until it may join another change's message.
+/// The time until a change causes a message, and until it may join another change's message.
 struct Delay {
-    due: u64,
-    early: u64,
+    due: Duration,
+    early: Duration,
 }
 
 const OFFLINE: Delay = Delay {
-    due: 300,
-    early: 240,
+    due: Duration::from_secs(300),
+    early: Duration::from_secs(240),
 };
 const ONLINE: Delay = Delay {
-    due: 120,
-    early: 30,
+    due: Duration::from_secs(120),
+    early: Duration::from_secs(30),
 };
 /// Also for its resolution: a restarted master needs five minutes to find all problems again.
 const PROBLEM: Delay = Delay {
-    due: 600,
-    early: 360,
+    due: Duration::from_secs(600),
+    early: Duration::from_secs(360),
 };
-const IMMEDIATE: Delay = Delay { due: 0, early: 0 };
+const IMMEDIATE: Delay = Delay {
+    due: Duration::ZERO,
+    early: Duration::ZERO,
+};
 /// The failovers of a whole node share a message.
-const WHILE_FAILING_OVER: Delay = Delay { due: 300, early: 0 };
+const WHILE_FAILING_OVER: Delay = Delay {
+    due: Duration::from_secs(300),
+    early: Duration::ZERO,
+};
 const WHILE_FLAPPING: Delay = Delay {
-    due: 2 * HOUR,
-    early: 2 * HOUR - 300,
+    due: Duration::from_mins(120),
+    early: Duration::from_mins(115),
 };
 const REMINDER: Delay = Delay {
     due: DAY,
-    early: DAY / 2,
+    early: Duration::from_hours(12),
 };
-/// A problem that disappears for fewer seconds, as in a crash loop, counts as continuous.
-const MAX_GAP: u64 = 120;
-/// The nodes of one home lose and regain their sessions within this many seconds. Waiting for the
+/// A problem that disappears for less time, as in a crash loop, counts as continuous.
+const MAX_GAP: Duration = Duration::from_secs(120);
+/// The nodes of one home lose and regain their sessions within this time. Waiting for the
 /// others keeps their alerts in step.
-const SETTLING_TIME: u64 = 60;
+const SETTLING_TIME: Duration = Duration::from_secs(60);
 const FLAPPING_EPISODES: u8 = 3;
 
 /// An uninterrupted observation.
@@ -51,16 +59,17 @@ struct Timer {
     /// The alert's revision, and whether its condition is present.
     revision: u64,
     is_present: bool,
-    since: u64,
-    seen_at: u64,
+    since: Timestamp,
+    seen_at: Timestamp,
 }
 
 /// This sender's timers.
 #[derive(Default)]
 pub struct Debouncer {
     timers: BTreeMap<String, Timer>,
-    /// The number of offline nodes, and when it last changed.
-    outages: (usize, u64),
+    /// The number of offline nodes.
+    outage_count: usize,
+    outages_changed_at: Timestamp,
 }
 
 impl Debouncer {
@@ -70,7 +79,7 @@ impl Debouncer {
         alerts: &mut Alerts,
         conditions: &Conditions,
         inputs: &Inputs,
-        now: u64,
+        now: Timestamp,
     ) -> bool {
         let mut changes = Vec::new();
         let mut is_due = false;
@@ -124,29 +133,44 @@ impl Debouncer {
                 observe(key, &alert.node, &resolution, false);
             }
         }
-        self.timers
-            .retain(|key, timer| now <= timer.seen_at + if is_outage(key) { 0 } else { MAX_GAP });
-        let due = changes.into_iter().filter(|_| is_due);
-        due.fold(false, |has_changed, (key, alert)| {
-            alerts.insert(&key, alert) | has_changed
-        })
+        self.timers.retain(|key, timer| {
+            let max_gap = if is_outage(key) {
+                Duration::ZERO
+            } else {
+                MAX_GAP
+            };
+            now <= timer.seen_at + max_gap
+        });
+        if !is_due {
+            return false;
+        }
+        let mut has_changed = false;
+        for (key, alert) in changes {
+            has_changed |= alerts.insert(&key, alert);
+        }
+        has_changed
     }
 
-    /// Returns the seconds to add to each delay, because a node has just gone or returned.
-    fn settling_margin(&mut self, conditions: &Conditions, now: u64) -> u64 {
+    /// Returns the time to add to each delay, because a node has just gone or returned.
+    fn settling_margin(&mut self, conditions: &Conditions, now: Timestamp) -> Duration {
         let count = conditions
             .present
             .keys()
             .filter(|key| is_outage(key))
             .count();
-        if count != self.outages.0 {
-            self.outages = (count, now);
+        if count != self.outage_count {
+            self.outage_count = count;
+            self.outages_changed_at = now;
         }
-        SETTLING_TIME * u64::from(now < self.outages.1 + SETTLING_TIME)
+        if now < self.outages_changed_at + SETTLING_TIME {
+            SETTLING_TIME
+        } else {
+            Duration::ZERO
+        }
     }
 
-    /// Returns for how many seconds this revision has been present, or absent.
-    fn measure(&mut self, key: &str, revision: u64, is_present: bool, now: u64) -> u64 {
+    /// Returns for how long this revision has been present, or absent.
+    fn measure(&mut self, key: &str, revision: u64, is_present: bool, now: Timestamp) -> Duration {
         let is_same = |timer: &&Timer| timer.revision == revision && timer.is_present == is_present;
         let running = self.timers.get(key).filter(is_same);
         let since = running.map_or(now, |timer| timer.since);
@@ -159,12 +183,12 @@ impl Debouncer {
                 seen_at: now,
             },
         );
-        now - since
+        now.duration_since(since)
     }
 }
 
 /// Returns the phase and the episode count of an alert's next message.
-fn next_phase(old: Option<&Alert>, is_present: bool, now: u64) -> (Phase, u8) {
+fn next_phase(old: Option<&Alert>, is_present: bool, now: Timestamp) -> (Phase, u8) {
     match old.filter(|old| old.is_open() || old.age(now) < DAY) {
         None => (Phase::Firing, 1),
         Some(old) if !is_present => (Phase::Resolved, old.episodes),

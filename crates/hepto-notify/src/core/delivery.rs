@@ -1,21 +1,23 @@
 //! Schedules messages, heartbeats and their retries.
 
-use hepto_base::Backoff;
+use std::time::Duration;
+
+use hepto_base::{Backoff, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::alerts::{Alert, HOUR, Phase, is_outage};
+use super::alerts::{Alert, Phase, is_outage};
 use super::paragraphs::paragraphs;
 use super::{Action, Notifier};
 use crate::message::{Message, sanitize};
 use crate::settings::{HEARTBEAT, Target};
 
-/// Seconds after a start or an outage in which the other senders report their deliveries.
-const SYNC_DELAY: u64 = 60;
-/// Seconds that each online sender has for a delivery before the next one tries.
-const FAILOVER_DELAY: u64 = 90;
-const HEARTBEAT_INTERVAL: u64 = 600;
+/// The time after a start or an outage in which the other senders report their deliveries.
+const SYNC_DELAY: Duration = Duration::from_secs(60);
+/// The time that each online sender has for a delivery before the next one tries.
+const FAILOVER_DELAY: Duration = Duration::from_secs(90);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(600);
 const BACKOFF: Backoff = Backoff::from_secs(30, 600);
-const MAX_RETRY_AFTER: u64 = 6 * HOUR;
+const MAX_RETRY_AFTER: Duration = Duration::from_hours(6);
 const MAX_ERROR_BYTES: usize = 200;
 
 /// One attempt to reach a target.
@@ -42,8 +44,8 @@ pub enum Receipt {
 pub struct Failure {
     /// Contains no secret.
     pub error: String,
-    /// The server's `Retry-After` in seconds, or 0.
-    pub retry_after: u64,
+    /// The server's `Retry-After`, or zero.
+    pub retry_after: Duration,
     /// The server works, and does not accept this URL.
     pub is_rejection: bool,
 }
@@ -53,7 +55,7 @@ impl Failure {
     pub fn new(error: impl ToString) -> Failure {
         Failure {
             error: sanitize(&error.to_string(), MAX_ERROR_BYTES),
-            retry_after: 0,
+            retry_after: Duration::ZERO,
             is_rejection: false,
         }
     }
@@ -73,11 +75,11 @@ pub struct Retry {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rejection: bool,
     count: u32,
-    at: u64,
+    at: Timestamp,
 }
 
 impl Notifier {
-    pub(super) fn deliver(&mut self, now: u64, actions: &mut Vec<Action>) {
+    pub(super) fn deliver(&mut self, now: Timestamp, actions: &mut Vec<Action>) {
         for target in &self.state.settings.targets {
             let name = &target.name;
             let mut pending = Vec::new();
@@ -114,8 +116,9 @@ impl Notifier {
     /// Whether there is something to report, and no target accepts it. The heartbeat then stops, because its
     /// monitor is the only one left to report that.
     pub(super) fn is_undeliverable(&self) -> bool {
-        let is_failing =
-            |it: &Target| self.has_probe_failed || self.state.retries.contains_key(&it.name);
+        let is_failing = |target: &Target| {
+            self.has_probe_failed || self.state.retries.contains_key(&target.name)
+        };
         let mut targets = self.state.settings.message_targets().peekable();
         targets.peek().is_some() && targets.all(is_failing)
     }
@@ -134,7 +137,7 @@ impl Notifier {
 
     /// Returns how many online senders try before this one. Those in a home with an outage come
     /// last: they may lose their connection before they confirm a delivery.
-    fn rank(&self, pending: &[(&String, &Alert)]) -> u64 {
+    fn rank(&self, pending: &[(&String, &Alert)]) -> u32 {
         let home = |name: &str| self.inputs.node(name).map(|node| node.home.clone());
         let is_unstable = |name: &str| {
             let mut keys = pending.iter().map(|(key, _)| key.as_str());
@@ -144,12 +147,12 @@ impl Notifier {
         let mut senders = self.senders();
         senders
             .retain(|name| self.inputs.is_online(name) && (is_unstable(name), name.as_str()) < own);
-        senders.len() as u64
+        senders.len() as u32
     }
 
-    fn back_off(&mut self, target: &str, failure: Failure, now: u64) {
+    fn back_off(&mut self, target: &str, failure: Failure, now: Timestamp) {
         let retry = self.state.retries.entry(target.into()).or_default();
-        let backoff = BACKOFF.delay(retry.count).as_secs();
+        let backoff = BACKOFF.delay(retry.count);
         *retry = Retry {
             error: failure.error,
             is_rejection: failure.is_rejection,
@@ -160,7 +163,12 @@ impl Notifier {
     }
 
     /// Reports the result of an [`Action::Deliver`].
-    pub fn on_delivered(&mut self, delivery: Delivery, result: Result<Receipt, Failure>, now: u64) {
+    pub fn on_delivered(
+        &mut self,
+        delivery: Delivery,
+        result: Result<Receipt, Failure>,
+        now: Timestamp,
+    ) {
         let name = &delivery.target.name;
         self.in_flight.remove(name);
         if !self.state.settings.targets.contains(&delivery.target) {

@@ -1,5 +1,6 @@
 //! Turns the alerts of one message into one paragraph for each cause.
 
+use hepto_base::Timestamp;
 use hepto_cluster_status::{Application, Group, group};
 use hepto_diagnostic::text;
 
@@ -11,7 +12,7 @@ pub fn paragraphs(
     pending: &[(&String, &Alert)],
     applications: &[Application],
     french: bool,
-    now: u64,
+    now: Timestamp,
 ) -> Vec<Vec<String>> {
     let mut paragraphs = Vec::new();
     for alerts in pending.chunk_by(|(_, first), (_, second)| first.phase == second.phase) {
@@ -34,7 +35,7 @@ pub fn paragraphs(
     paragraphs
 }
 
-fn lines(first: &Alert, group: &Group, french: bool, now: u64) -> Vec<String> {
+fn lines(first: &Alert, group: &Group, french: bool, now: Timestamp) -> Vec<String> {
     let alert = Alert {
         problem: Some(group.headline.clone()),
         ..first.clone()

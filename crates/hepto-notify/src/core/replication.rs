@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use hepto_base::Backoff;
+use hepto_base::{Backoff, Timestamp};
 use hepto_rpc::{Request, SyncPolicy, SyncSchedule, access};
 use serde::{Deserialize, Serialize};
 
-use super::alerts::{Alerts, HOUR};
+use super::alerts::Alerts;
 use super::mutes::Mutes;
 use super::{Action, Notifier, State};
 use crate::settings::Settings;
 
 const SYNC_POLICY: SyncPolicy = SyncPolicy {
-    refresh: Duration::from_secs(6 * HOUR),
+    refresh: Duration::from_hours(6),
     retry: Backoff::from_secs(5, 900),
 };
 const MAX_PUSHES_PER_POLL: usize = 8;
@@ -24,7 +24,7 @@ pub struct Push {
     alerts: Alerts,
     #[serde(default, skip_serializing_if = "Mutes::is_empty")]
     mutes: Mutes,
-    sent_at: u64,
+    sent_at: Timestamp,
     /// Requests a push in return, after a restart or a reconnection.
     is_first: bool,
 }
@@ -65,17 +65,17 @@ impl Default for Peer {
 }
 
 impl Notifier {
-    pub(super) fn replicate(&mut self, now: u64, actions: &mut Vec<Action>) {
+    pub(super) fn replicate(&mut self, now: Timestamp, actions: &mut Vec<Action>) {
         self.peers.retain(|name, _| self.inputs.is_online(name));
         let version = self.state.settings.version;
         let limit = actions.len() + MAX_PUSHES_PER_POLL;
         let senders = self.senders();
-        let others = self
-            .inputs
-            .members
-            .keys()
-            .filter(|_| self.masters.contains(&self.name));
-        for name in senders.iter().chain(others) {
+        let mut recipients: Vec<&String> = senders.iter().collect();
+        if self.is_master(&self.name) {
+            // Any other member may be a former sender, which must erase its settings.
+            recipients.extend(self.inputs.members.keys());
+        }
+        for name in recipients {
             if *name == self.name || !self.inputs.is_online(name) || actions.len() == limit {
                 continue;
             }
@@ -91,7 +91,7 @@ impl Notifier {
                     0
                 },
             };
-            let time = Duration::from_secs(now);
+            let time = now.duration_since(Timestamp::EPOCH);
             if peer.is_in_flight || !peer.schedule.is_due(&revision, time) {
                 continue;
             }
@@ -111,7 +111,7 @@ impl Notifier {
     }
 
     /// Reports the result of an [`Action::Push`].
-    pub fn on_pushed(&mut self, name: &str, result: Result<(), hepto_rpc::Error>, now: u64) {
+    pub fn on_pushed(&mut self, name: &str, result: Result<(), hepto_rpc::Error>, now: Timestamp) {
         // An older release has nothing to erase.
         let error = result
             .err()
@@ -122,15 +122,17 @@ impl Notifier {
         peer.is_in_flight = false;
         peer.error = error.map(|error| error.to_string());
         if peer.error.is_some() {
-            peer.schedule.on_failure(Duration::from_secs(now));
+            peer.schedule
+                .on_failure(now.duration_since(Timestamp::EPOCH));
         } else {
-            peer.schedule.on_success(Duration::from_secs(now));
+            peer.schedule
+                .on_success(now.duration_since(Timestamp::EPOCH));
             peer.is_acknowledged = true;
         }
     }
 
     /// Handles a push from any member.
-    pub fn on_push(&mut self, from: &str, mut push: Push, now: u64) {
+    pub fn on_push(&mut self, from: &str, mut push: Push, now: Timestamp) {
         if !self.is_master(from) {
             push.settings.history = None;
         } else if self.is_master(&self.name) && !push.settings.mac.is_empty() {
@@ -139,7 +141,9 @@ impl Notifier {
                 true => push.settings.merge(own, &self.key, now),
                 false => own.merge(&push.settings, &self.key, now),
             };
-            merged.into_iter().for_each(|it| self.set_settings(it));
+            if let Some(merged) = merged {
+                self.set_settings(merged);
+            }
         }
         let is_trusted = self.is_master(from) || push.settings.is_signed_with(&self.key);
         if is_trusted && push.settings.supersedes(&self.state.settings) {
@@ -157,7 +161,9 @@ impl Notifier {
             self.generation += u64::from(self.state.alerts.merge(push.alerts, push.sent_at, now));
             self.generation += u64::from(self.state.mutes.merge(push.mutes, push.sent_at, now));
         }
-        if let Some(peer) = self.peers.get_mut(from).filter(|_| push.is_first) {
+        if push.is_first
+            && let Some(peer) = self.peers.get_mut(from)
+        {
             peer.schedule.reset();
         }
     }

@@ -29,7 +29,12 @@ pub fn request(
         Resolver::Dns,
     );
     let mut request = Request::builder().method(method).uri(url);
-    let mut secrets = Vec::from_iter(url.splitn(4, '/').nth(3).map(String::from));
+    let mut secrets: Vec<_> = url
+        .splitn(4, '/')
+        .nth(3)
+        .map(String::from)
+        .into_iter()
+        .collect();
     if let Some((name, password)) = &endpoint.credentials {
         let basic = |password| format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
         let authorization = password.as_ref().map_or(format!("Bearer {name}"), basic);

@@ -1,5 +1,7 @@
 //! Recognizes the HTTP responses that report a failure, and quotes them without secrets.
 
+use std::time::Duration;
+
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use ureq::http::StatusCode;
@@ -18,7 +20,7 @@ const MIN_SUBSTRING_BYTES: usize = 4;
 pub struct Response {
     pub status: StatusCode,
     /// The header, in seconds.
-    pub retry_after: Option<u64>,
+    pub retry_after: Option<Duration>,
     pub body: String,
     /// The body, or null.
     pub json: Value,
@@ -42,8 +44,8 @@ impl Response {
         let mut failure = Failure::new(format!("HTTP {status}{detail}"));
         let in_body = [&self.json, &self.json["parameters"]].map(|json| &json["retry_after"]);
         let in_body = in_body.into_iter().find_map(Value::as_f64);
-        let in_body = in_body.map(|seconds| seconds.ceil() as u64);
-        failure.retry_after = self.retry_after.or(in_body).unwrap_or(0);
+        let in_body = in_body.map(|seconds| Duration::from_secs(seconds.ceil() as u64));
+        failure.retry_after = self.retry_after.or(in_body).unwrap_or_default();
         failure.is_rejection = !status.is_server_error() && !matches!(status.as_u16(), 408 | 429);
         Some(failure)
     }
@@ -66,11 +68,15 @@ impl Response {
 
 fn redact(text: &str, secrets: &[String]) -> String {
     let is_separator = |character: char| !character.is_alphanumeric();
-    let decoded = (secrets.iter()).map(|text| percent_decode_str(text).decode_utf8_lossy());
-    let all = secrets.join(" ") + " " + &Vec::from_iter(decoded).join(" ");
+    let decoded = secrets
+        .iter()
+        .map(|text| percent_decode_str(text).decode_utf8_lossy());
+    let all = secrets.join(" ") + " " + &decoded.collect::<Vec<_>>().join(" ");
     let all = all.to_lowercase();
     let words = all.split(is_separator);
-    let words = Vec::from_iter(words.filter(|it| !it.is_empty() && !PUBLIC_WORDS.contains(it)));
+    let words: Vec<_> = words
+        .filter(|word| !word.is_empty() && !PUBLIC_WORDS.contains(word))
+        .collect();
     let redact_word = |part: &str| {
         let word = part.trim_end_matches(is_separator);
         let lowercase = word.to_lowercase();

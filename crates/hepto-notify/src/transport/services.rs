@@ -102,10 +102,12 @@ pub fn matrix(
 }
 
 fn confirm(is_confirmed: bool, service: &str) -> Result<Receipt, Failure> {
-    let failure = || Failure::rejection(format!("the response does not come from {service}"));
-    is_confirmed
-        .then_some(Receipt::Complete)
-        .ok_or_else(failure)
+    if !is_confirmed {
+        return Err(Failure::rejection(format!(
+            "the response does not come from {service}"
+        )));
+    }
+    Ok(Receipt::Complete)
 }
 
 fn is_ntfy(response: &Value) -> bool {

@@ -30,7 +30,10 @@ pub fn send(endpoint: &Endpoint, mail: &Mail, message: &Message) -> Result<Recei
     let roots = roots()?;
     let submit = || {
         let tls = tls_parameters(&endpoint.host, &roots)?;
-        let client = (mail.client_name.clone()).map_or_else(ClientId::default, ClientId::Domain);
+        let client = mail
+            .client_name
+            .clone()
+            .map_or_else(ClientId::default, ClientId::Domain);
         let server = (&*absolute(&endpoint.host), endpoint.port);
         let mut connection = SmtpConnection::connect(
             server,
@@ -74,7 +77,11 @@ fn transfer(
             continue;
         };
         // Every member can read the problem, so it has neither the address nor the server's text.
-        match error.status() { Some(code) if rejections.len() + 1 < count =>rejections.push(format!("recipient {number} of {count} (SMTP {code})")), _ => return Err(error),
+        match error.status() {
+            Some(code) if rejections.len() + 1 < count => {
+                rejections.push(format!("recipient {number} of {count} (SMTP {code})"))
+            }
+            _ => return Err(error),
         }
     }
     connection.command(commands::Data)?;
@@ -99,7 +106,12 @@ fn tls_parameters(host: &str, roots: &RootCerts) -> Result<TlsParameters, Error>
 /// The subject and the body are in base64, so no text can add a header or end the message.
 fn format_email(envelope: &Envelope, message: &Message) -> String {
     let from = envelope.from().expect("a valid URL has a sender");
-    let to = Vec::from_iter(envelope.to().iter().map(Address::to_string)).join(",\r\n ");
+    let to = envelope
+        .to()
+        .iter()
+        .map(Address::to_string)
+        .collect::<Vec<_>>()
+        .join(",\r\n ");
     let date = httpdate::fmt_http_date(SystemTime::now()).replace("GMT", "+0000");
     let id = unique_id();
     let domain = from.domain();

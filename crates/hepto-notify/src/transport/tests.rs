@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 
 use hepto_tests::{HttpRequest, serve_http, write_response};
 use serde_json::{Value, json};
@@ -126,7 +127,10 @@ fn delay_in_the_body_is_obeyed() {
         r#"{"ok":false,"parameters":{"retry_after":42}}"#,
     ] {
         let failure = deliver("", serve("http://HOST/x", 429, body).0, 1).unwrap_err();
-        assert_eq!((failure.retry_after, failure.is_rejection), (42, false));
+        assert_eq!(
+            (failure.retry_after, failure.is_rejection),
+            (Duration::from_secs(42), false)
+        );
     }
 }
 

@@ -1,6 +1,20 @@
 //! What a mute silences, and until when.
 
+use std::time::Duration;
+
 use super::*;
+
+impl Simulation {
+    fn mute(&mut self, subject: &str, minutes: u64) -> Result<(), Code> {
+        let now = self.clock(MARS);
+        let notifier = &mut self.machines[MARS].notifier;
+        let mut mutes = notifier.state.mutes.clone();
+        let result = mutes.set(subject, Duration::from_mins(minutes), &notifier.inputs, now);
+        notifier.set_mutes(mutes);
+        self.expect(2, &[]);
+        result.map_err(|error| error.code())
+    }
+}
 
 #[test]
 fn muted_master_is_reported_by_the_other_sender_when_the_mute_ends() {
