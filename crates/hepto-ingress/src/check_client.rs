@@ -52,7 +52,10 @@ fn request_sites(url: &str, hosts: &[String], timeout: Duration) -> Option<bool>
             thread::Builder::new().spawn_scoped(scope, work).ok()
         };
         let threads: Vec<_> = hosts.iter().map(String::as_str).map(start).collect();
-        Vec::from_iter(threads.into_iter().map(|thread| thread?.join().ok()?))
+        threads
+            .into_iter()
+            .map(|thread| thread?.join().ok()?)
+            .collect::<Vec<_>>()
     });
     if results.is_empty() || results.contains(&Some(true)) {
         return Some(true);

@@ -43,9 +43,11 @@ fn respond(request: &Request, node: &str) -> Response {
         ("Content-Type", "text/plain"),
         ("Cache-Control", "no-store"),
     ];
-    match check_response(request.uri().path(), node).filter(|_| request.method() == Method::GET) {
-        Some(body) => server::response(StatusCode::OK, &headers, body),
-        None => server::response(StatusCode::NOT_FOUND, &headers, ""),
+    match check_response(request.uri().path(), node) {
+        Some(body) if request.method() == Method::GET => {
+            server::response(StatusCode::OK, &headers, body)
+        }
+        _ => server::response(StatusCode::NOT_FOUND, &headers, ""),
     }
 }
 

@@ -5,6 +5,7 @@ mod certificate_retry;
 mod certificates;
 mod charts;
 mod gateway;
+mod leader_job;
 mod own_node;
 mod solvers;
 pub mod state;
@@ -13,6 +14,7 @@ use hepto_diagnostic::Diagnostic;
 use hepto_kube::feature::{self, Context, Reconciler, State};
 
 use self::certificates::IngressCertificates;
+use self::leader_job::OnLeader;
 use self::state::StateExt;
 use crate::model::certificate_expiry::HostCertificate;
 use crate::model::setup::Delivery;
@@ -23,9 +25,9 @@ pub async fn run(context: Context) {
     tokio::join!(
         // On the leader.
         feature::run::<approved_nodes::ApprovedNodes>(&context),
-        feature::run::<charts::IngressCharts>(&context),
-        feature::run::<certificate_retry::IngressIssuance>(&context),
-        feature::run::<gateway::IngressGateway>(&context),
+        feature::run::<OnLeader<charts::IngressCharts>>(&context),
+        feature::run::<OnLeader<certificate_retry::IngressIssuance>>(&context),
+        feature::run::<OnLeader<gateway::IngressGateway>>(&context),
         feature::run::<solvers::IngressSolvers>(&context),
         // On every master.
         feature::run::<IngressCertificates>(&context),

@@ -218,7 +218,11 @@ impl Service {
             ipv4: status.ipv4.unwrap_or_else(unchecked),
             ipv6: status.ipv6.unwrap_or_else(unchecked),
             dns: status.dns.unwrap_or_default(),
-            problems: Vec::from_iter(self.own_problems(mappings).iter().map(Problem::from)),
+            problems: self
+                .own_problems(mappings)
+                .iter()
+                .map(Problem::from)
+                .collect(),
         }
     }
 
@@ -232,8 +236,13 @@ impl Service {
     }
 
     fn own_problems(&self, mut mappings: MappingProblems) -> Vec<Diagnostic> {
-        let mut problems =
-            Vec::from_iter(self.files.setup.problem().or(self.files.state.problem()));
+        let mut problems: Vec<_> = self
+            .files
+            .setup
+            .problem()
+            .or(self.files.state.problem())
+            .into_iter()
+            .collect();
         if !self.is_enabled {
             return problems;
         }

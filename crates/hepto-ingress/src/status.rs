@@ -45,7 +45,12 @@ impl IngressStatus {
             let mut line = family.to_owned();
             line.extend(status.address.map(|address| format!(" {address}")));
             line += &format!(": {}", status.state).replace('-', " ");
-            line.extend((status.checked_by.iter()).map(|node| format!(", checked by {node}")));
+            line.extend(
+                status
+                    .checked_by
+                    .iter()
+                    .map(|node| format!(", checked by {node}")),
+            );
             line
         };
         let mut lines: Vec<String> = self.families().map(family).collect();
@@ -97,7 +102,11 @@ impl IngressStatus {
                 points_elsewhere: false,
             }],
             certificates: vec![
-                certificate("a.example.org", Valid, Some(1_900_000_000)),
+                certificate(
+                    "a.example.org",
+                    Valid,
+                    Some(hepto_base::Timestamp(1_900_000_000)),
+                ),
                 certificate("b.example.org", Missing, None),
             ],
         }

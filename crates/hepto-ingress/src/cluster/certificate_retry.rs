@@ -22,10 +22,16 @@ use crate::model::object_names::ISSUER;
 use crate::model::setup::Settings;
 use crate::rest::{self, Object, one_line};
 
-/// Up to how many consecutive failures each delay applies, in minutes. Let's Encrypt allows five
+/// Up to how many consecutive failures each delay applies. Let's Encrypt allows five
 /// failed validations per name and hour, and pauses a name after 1,152 consecutive ones. The retries
 /// are periodic because a cluster in one home has no checker to notice that a port has opened.
-const RETRY_DELAYS: [(u64, u64); 5] = [(1, 2), (2, 5), (12, 20), (60, 60), (150, 360)];
+const RETRY_DELAYS: [(u64, Duration); 5] = [
+    (1, Duration::from_mins(2)),
+    (2, Duration::from_mins(5)),
+    (12, Duration::from_mins(20)),
+    (60, Duration::from_hours(1)),
+    (150, Duration::from_hours(6)),
+];
 
 /// The default of `shouldBackoffReissuingOnFailure` in cert-manager's trigger controller.
 const CERT_MANAGER_BACKOFF: Backoff = Backoff::from_secs(3600, 32 * 3600);
@@ -176,7 +182,10 @@ impl Acme {
         if self.is_from_another_server(order) {
             return retry_delay(1);
         }
-        retry_delay(failures).filter(|_| order["status"]["state"] == "invalid")
+        if order["status"]["state"] != "invalid" {
+            return None;
+        }
+        retry_delay(failures)
     }
 
     /// Returns the Order of the Certificate's current revision plus `offset`.
@@ -215,8 +224,8 @@ fn authority(url: &str) -> Option<String> {
 }
 
 fn retry_delay(failures: u64) -> Option<Duration> {
-    let (_, minutes) = RETRY_DELAYS.iter().find(|(limit, _)| failures <= *limit)?;
-    Some(Duration::from_secs(minutes * 60))
+    let (_, delay) = RETRY_DELAYS.iter().find(|(limit, _)| failures <= *limit)?;
+    Some(*delay)
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub async fn list(
     for kind in RouteKind::ALL {
         for object in rest::collection(client, kind.collection()).await? {
             let names = kind.routes(&object, &gateways).into_iter();
-            let names = BTreeSet::from_iter(names.map(|route| route.host));
+            let names: BTreeSet<_> = names.map(|route| route.host).collect();
             for host in names.iter().filter(|host| !host.is_empty()) {
                 let provisions = match kind {
                     RouteKind::Ingress => vec![of_ingress(settings, &object, host)],
@@ -91,7 +91,12 @@ fn of_ingress_route(route: &Value) -> Provision {
 /// Returns at least one.
 fn of_http_route(route: &Value, gateways: &[Value], host: &str) -> Vec<Provision> {
     let has_host = |listener: &&Value| match listener["hostname"].as_str() {
-        Some(name) => name == host || name.strip_prefix('*').is_some_and(|it| host.ends_with(it)),
+        Some(name) => {
+            name == host
+                || name
+                    .strip_prefix('*')
+                    .is_some_and(|suffix| host.ends_with(suffix))
+        }
         None => true,
     };
     let mut provisions = vec![Provision::Unknown];
@@ -149,7 +154,9 @@ async fn inspect_host(
                 certificate["metadata"]["namespace"] == namespace
                     && certificate["spec"]["secretName"] == name
             });
-            found.issuance = managed.map(|it| it.issuance.clone()).unwrap_or_default();
+            found.issuance = managed
+                .map(|managed| managed.issuance.clone())
+                .unwrap_or_default();
             found.source.secret_namespace = Some(namespace);
         }
     }

@@ -84,7 +84,9 @@ fn wanted_hosts(mut routes: Vec<Value>) -> BTreeSet<String> {
     routes.retain(|route| parents(route).iter().any(is_own));
     routes.sort_by_key(|route| text(&route["metadata"]["creationTimestamp"]).to_owned());
     let mut hosts = BTreeSet::new();
-    let names = routes.iter().flat_map(|it| items(&it["spec"]["hostnames"]));
+    let names = routes
+        .iter()
+        .flat_map(|route| items(&route["spec"]["hostnames"]));
     for host in names.map(text) {
         if hosts.len() < MAX_CERTIFICATES && certificate_name(host).is_some() {
             hosts.insert(host.to_owned());

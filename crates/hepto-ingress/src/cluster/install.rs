@@ -112,7 +112,7 @@ pub async fn check_ownership(client: &Client, settings: &Settings) -> Result<(),
 pub async fn install(client: &Client, settings: &Settings) -> Result<Option<Pending>, Error> {
     let namespace = rest::NAMESPACE.object("", NAMESPACE);
     match namespace.get(client).await? {
-        Some(it) if is_terminating(&it) => {
+        Some(existing) if is_terminating(&existing) => {
             return Ok(Some(Pending::Removal(namespace.to_string())));
         }
         Some(_) => {}
@@ -168,7 +168,7 @@ pub async fn pending(client: &Client, settings: &Settings) -> Result<Option<Pend
     for (object, _) in manifests::desired(settings) {
         match object.get(client).await? {
             None => return Ok(Some(Pending::Missing(object.to_string()))),
-            Some(it) if is_terminating(&it) => {
+            Some(existing) if is_terminating(&existing) => {
                 return Ok(Some(Pending::Removal(object.to_string())));
             }
             Some(_) => {}

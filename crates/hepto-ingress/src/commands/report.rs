@@ -113,7 +113,10 @@ impl IngressReport {
     pub fn with_lookups(overview: &Overview) -> IngressReport {
         let names = overview.settings.iter().flat_map(|setup| &setup.names);
         let hosts = overview.hosts.iter().map(|site| &site.host);
-        let names = Vec::from_iter(names.chain(hosts).filter(|name| !name.contains('*')));
+        let names: Vec<_> = names
+            .chain(hosts)
+            .filter(|name| !name.contains('*'))
+            .collect();
         IngressReport::new(overview, &resolve(&names))
     }
 
@@ -274,7 +277,10 @@ impl Name {
         let addresses = records.get(name);
         let has_address = |node: &&IngressNode| {
             let own = [node.status.ipv4.address, node.status.ipv6.address];
-            (addresses.into_iter().flatten()).any(|ip| own.contains(&Some(*ip)))
+            addresses
+                .into_iter()
+                .flatten()
+                .any(|ip| own.contains(&Some(*ip)))
         };
         let nodes = nodes.iter().filter(has_address);
         Name {
@@ -323,8 +329,10 @@ impl Node {
             (true, true) => family.status.state.to_string().replace('-', " "),
         };
         let is_serving = self.approved && self.ready;
-        let role = self.dns.filter(|_| is_serving);
-        let dns = role.map_or("-".into(), |role| role.to_string());
+        let dns = match self.dns {
+            Some(role) if is_serving => role.to_string(),
+            _ => "-".into(),
+        };
         let ipv4 = state(&self.ipv4);
         let ipv6 = state(&self.ipv6);
         [self.name.clone(), ipv4, ipv6, dns]
@@ -418,7 +426,7 @@ fn resolve(names: &[&String]) -> Records {
     let lookup = |name: &str| {
         // The final dot disables the search domains.
         let addresses = hepto_ddns::lookup(&format!("{name}.")).unwrap_or_default();
-        (name.to_owned(), Vec::from_iter(addresses))
+        (name.to_owned(), addresses.into_iter().collect::<Vec<_>>())
     };
     let mut records = BTreeMap::new();
     for names in names.chunks(MAX_CONCURRENT_LOOKUPS) {
@@ -432,7 +440,11 @@ fn resolve(names: &[&String]) -> Records {
 }
 
 fn join(items: impl IntoIterator<Item: ToString>) -> String {
-    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
+    items
+        .into_iter()
+        .map(|item| item.to_string())
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 #[cfg(test)]

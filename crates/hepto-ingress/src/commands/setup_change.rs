@@ -115,7 +115,9 @@ fn check_names(dns: &Dns, names: &[String]) -> Result<(), Diagnostic> {
     let other_name = names.iter().find(|name| !is_duckdns(name));
     if names.is_empty() {
         Err(diagnostic!(E_INGRESS_OPTION::no_name))
-    } else if let Some(name) = other_name.filter(|_| provider == Some(Provider::DuckDns)) {
+    } else if let Some(name) = other_name
+        && provider == Some(Provider::DuckDns)
+    {
         Err(diagnostic!(E_INGRESS_OPTION::duckdns_name, name))
     } else if provider == Some(Provider::Url) && names.len() > 1 && !dns.url.contains("{name}") {
         Err(diagnostic!(E_INGRESS_OPTION::one_name))

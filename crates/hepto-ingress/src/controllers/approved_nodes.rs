@@ -261,7 +261,10 @@ async fn publish_addresses(client: &Client, nodes: &[IngressNode]) -> Result<(),
 fn choose_published(nodes: &[IngressNode], current: &[IpAddr]) -> Vec<IpAddr> {
     let rank = |node: &&IngressNode| {
         let status = &node.status;
-        let is_current = (status.usable_addresses().iter()).any(|ip| current.contains(ip));
+        let is_current = status
+            .usable_addresses()
+            .iter()
+            .any(|ip| current.contains(ip));
         let [ipv4, ipv6] = [status.ipv4.state, status.ipv6.state].map(|state| state == Reachable);
         (status.dns == DnsRole::Active, ipv4, is_current, ipv6)
     };

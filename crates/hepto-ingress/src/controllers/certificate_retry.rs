@@ -1,23 +1,18 @@
-//! Requests certificates again when [`issuance`] finds them due.
+//! Requests certificates again when [`certificate_retry`] finds them due.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Error;
-use hepto_kube::feature::{
-    CONFLICT, Change, Context, NOT_FOUND, Outcome, Reconciler, Requeue, State,
-};
+use hepto_kube::feature::{CONFLICT, Change, Context, NOT_FOUND, State};
 use hepto_kube::field::text;
 
-use super::own_node::read_setup;
+use super::leader_job::LeaderJob;
 use super::state::StateExt;
 use crate::cluster::certificate_retry;
+use crate::model::setup::Settings;
 use crate::rest::{self, Object};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Runs on the leader while an ingress node is set up.
 #[derive(Default)]
 pub struct IngressIssuance {
     /// The ACME server, and the UID of each Certificate that was replaced for it. A server whose
@@ -25,22 +20,14 @@ pub struct IngressIssuance {
     replaced: BTreeSet<(String, String)>,
 }
 
-impl Reconciler for IngressIssuance {
+impl LeaderJob for IngressIssuance {
     const NAME: &'static str = "ingress-issuance";
-    type Input = ();
-    type Error = Error;
+    const INTERVAL: Duration = Duration::from_secs(30);
 
-    fn is_active(state: &State) -> bool {
-        state.is_leading() && state.is_ingress_set_up()
-    }
-
-    fn input(_: &State) {}
-
-    async fn reconcile(&mut self, context: &Context, (): &()) -> Outcome {
+    async fn poll(&mut self, context: &Context, settings: &Settings) -> Result<(), Error> {
         let client = &context.client;
-        let settings = read_setup(client).await?.settings;
         let nodes = context.state.read(State::ingress_nodes);
-        for managed in certificate_retry::list(client, &settings, &nodes).await? {
+        for managed in certificate_retry::list(client, settings, &nodes).await? {
             self.replaced
                 .retain(|(server, _)| *server == managed.server);
             let certificate = &managed.certificate;
@@ -65,10 +52,6 @@ impl Reconciler for IngressIssuance {
             let change = Change::normal("CertificateRequested", note);
             context.record(object, change).await;
         }
-        Ok(Requeue::After(POLL_INTERVAL))
-    }
-
-    fn diagnostic(error: &Error) -> Option<Diagnostic> {
-        Some(diagnostic!(W_INGRESS_SYNC::cluster, error))
+        Ok(())
     }
 }

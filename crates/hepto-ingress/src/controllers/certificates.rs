@@ -39,7 +39,10 @@ impl Reconciler for IngressCertificates {
         let hosts = certificates::list(client, &settings, &nodes).await?;
         set(&context.state, |state| &mut state.certificates, hosts);
         let charts = installed::list(client, &settings).await?;
-        let mut problems = Vec::from_iter(charts.iter().filter_map(InstalledChart::diagnostic));
+        let mut problems: Vec<_> = charts
+            .iter()
+            .filter_map(InstalledChart::diagnostic)
+            .collect();
         for chart in Chart::managed(&settings) {
             if FailedRelease::find(client, chart).await?.is_some() {
                 // Helm's error may quote a value, which the status page must not show.

@@ -5,27 +5,23 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Error;
-use hepto_kube::feature::{Change, Context, Outcome, Reconciler, Requeue, SYSTEM_NAMESPACE, State};
+use hepto_kube::feature::{Change, Context, SYSTEM_NAMESPACE};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::own_node::read_setup;
-use super::state::StateExt;
+use super::leader_job::LeaderJob;
 use crate::cluster::failure_policy;
 use crate::cluster::helm::FailedRelease;
 use crate::model::chart::Chart;
+use crate::model::setup::Settings;
 use crate::rest;
 
-/// Without the admission policy, a new HelmChartConfig is unprotected for this long.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the admission policy is repaired.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// Applies while the configuration is unchanged. The cause may have been temporary.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Runs on the leader while an ingress node is set up.
 #[derive(Default)]
 pub struct IngressCharts {
     /// When the admission policy was last applied.
@@ -34,21 +30,14 @@ pub struct IngressCharts {
     retries: BTreeMap<Chart, (Vec<Value>, Instant)>,
 }
 
-impl Reconciler for IngressCharts {
+impl LeaderJob for IngressCharts {
     const NAME: &'static str = "ingress-charts";
-    type Input = ();
-    type Error = Error;
+    /// Without the admission policy, a new HelmChartConfig is unprotected for this long.
+    const INTERVAL: Duration = Duration::from_secs(5);
 
-    fn is_active(state: &State) -> bool {
-        state.is_leading() && state.is_ingress_set_up()
-    }
-
-    fn input(_: &State) {}
-
-    async fn reconcile(&mut self, context: &Context, (): &()) -> Outcome {
+    async fn poll(&mut self, context: &Context, settings: &Settings) -> Result<(), Error> {
         let client = &context.client;
-        let settings = read_setup(client).await?.settings;
-        for chart in Chart::managed(&settings) {
+        for chart in Chart::managed(settings) {
             let specs = failure_policy::correct(client, chart).await?;
             let is_recent = |(retried, time): &(_, Instant)| {
                 *retried == specs && time.elapsed() < RETRY_INTERVAL
@@ -73,10 +62,6 @@ impl Reconciler for IngressCharts {
             failure_policy::apply_admission_policy(client).await?;
             self.applied = Some(Instant::now());
         }
-        Ok(Requeue::After(POLL_INTERVAL))
-    }
-
-    fn diagnostic(error: &Error) -> Option<Diagnostic> {
-        Some(diagnostic!(W_INGRESS_SYNC::cluster, error))
+        Ok(())
     }
 }

@@ -2,45 +2,33 @@
 
 use std::time::Duration;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Error;
-use hepto_kube::feature::{Context, Outcome, Reconciler, Requeue, State};
+use hepto_kube::feature::Context;
 use tokio::time::Instant;
 
-use super::own_node::read_setup;
-use super::state::StateExt;
+use super::leader_job::LeaderJob;
 use crate::cluster::gateway;
 use crate::cluster::manifests::CLUSTER_ISSUER;
+use crate::model::setup::Settings;
 
-/// A new site waits up to two of these, besides the ACME server.
-const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Applies while the cache shows no change.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Runs on the leader while an ingress node is set up.
 #[derive(Default)]
 pub struct IngressGateway {
     /// The fingerprint from before the last reconciliation, if that has succeeded, and its time.
     reconciled: Option<(u64, Instant)>,
 }
 
-impl Reconciler for IngressGateway {
+impl LeaderJob for IngressGateway {
     const NAME: &'static str = "ingress-gateway";
-    type Input = ();
-    type Error = Error;
+    /// A new site waits up to two of these, besides the ACME server.
+    const INTERVAL: Duration = Duration::from_secs(15);
 
-    fn is_active(state: &State) -> bool {
-        state.is_leading() && state.is_ingress_set_up()
-    }
-
-    fn input(_: &State) {}
-
-    async fn reconcile(&mut self, context: &Context, (): &()) -> Outcome {
+    async fn poll(&mut self, context: &Context, settings: &Settings) -> Result<(), Error> {
         let client = &context.client;
         // The issuer exists once cert-manager accepts Certificates.
-        if read_setup(client).await?.settings.gateway_api
-            && CLUSTER_ISSUER.get(client).await?.is_some()
-        {
+        if settings.gateway_api && CLUSTER_ISSUER.get(client).await?.is_some() {
             // Without the cache, every poll reconciles.
             let fingerprint = gateway::fingerprint(&context.cache).await.ok();
             let is_current = self.reconciled.is_some_and(|(previous, time)| {
@@ -52,10 +40,6 @@ impl Reconciler for IngressGateway {
                 self.reconciled = fingerprint.map(|fingerprint| (fingerprint, Instant::now()));
             }
         }
-        Ok(Requeue::After(POLL_INTERVAL))
-    }
-
-    fn diagnostic(error: &Error) -> Option<Diagnostic> {
-        Some(diagnostic!(W_INGRESS_SYNC::cluster, error))
+        Ok(())
     }
 }

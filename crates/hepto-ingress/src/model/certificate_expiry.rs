@@ -34,7 +34,8 @@ pub struct HostCertificate {
     #[schemars(with = "String")]
     pub state: CertificateState,
     /// The expiry in seconds since the Unix epoch; `null` without a certificate.
-    pub not_after: Option<u64>,
+    #[schemars(with = "Option<u64>")]
+    pub not_after: Option<Timestamp>,
     /// Empty unless it comes from hepto-node's ClusterIssuer.
     #[serde(skip)]
     pub issuance: Issuance,
@@ -112,7 +113,7 @@ impl HostCertificate {
 
     /// Returns the expiry in RFC 3339.
     pub(crate) fn expiry(&self) -> Option<String> {
-        let time = UNIX_EPOCH.checked_add(Duration::from_secs(self.not_after?));
+        let time = UNIX_EPOCH.checked_add(Duration::from_secs(self.not_after?.0));
         time.map(rfc3339)
     }
 
@@ -184,7 +185,11 @@ pub(crate) fn rfc3339(time: SystemTime) -> String {
 }
 
 /// Returns the state and the expiry of the first certificate in `pem`, as a certificate for `host`.
-pub(crate) fn inspect(pem: &[u8], host: &str, now: SystemTime) -> (CertificateState, Option<u64>) {
+pub(crate) fn inspect(
+    pem: &[u8],
+    host: &str,
+    now: SystemTime,
+) -> (CertificateState, Option<Timestamp>) {
     let der = CertificateDer::from_pem_slice(pem).ok();
     let der = der.filter(|der| covers(der, host));
     let Some(validity) = der.and_then(|der| x509::validity(&der)) else {
@@ -198,7 +203,7 @@ pub(crate) fn inspect(pem: &[u8], host: &str, now: SystemTime) -> (CertificateSt
         Ok(remaining) if remaining < threshold => CertificateState::Expiring,
         Ok(_) => CertificateState::Valid,
     };
-    (state, Some(hepto_base::Timestamp::from(validity.end).0))
+    (state, Some(Timestamp::from(validity.end)))
 }
 
 /// Returns the certificate chain in a TLS Secret.

@@ -21,7 +21,9 @@ impl Chart {
     pub(crate) fn managed(settings: &Settings) -> impl Iterator<Item = Chart> + use<> {
         let traefik = settings.manages_traefik().then_some(Chart::Traefik);
         let cert_manager = settings.manages_cert_manager();
-        (traefik.into_iter()).chain(cert_manager.then_some(Chart::CertManager))
+        traefik
+            .into_iter()
+            .chain(cert_manager.then_some(Chart::CertManager))
     }
 
     /// Returns its name in its repository.

@@ -51,6 +51,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::time::{Duration, Instant};
 
+    use hepto_base::Timestamp;
     use hepto_diagnostic::Code;
 
     use super::*;
@@ -75,7 +76,7 @@ mod tests {
         let mut restarted = Files::open(directory.path());
         assert_eq!(restarted.setup.get(), Some(&setup));
         assert_eq!(restarted.state.get(), files.state.get());
-        assert!(restarted.clock.now() >= 9_000_000_000);
+        assert!(restarted.clock.now() >= Timestamp(9_000_000_000));
         restarted.delete();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     }

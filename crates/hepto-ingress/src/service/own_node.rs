@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blake2::{Blake2s256, Digest};
-use hepto_base::PersistentClock;
 use hepto_base::name::NodeName;
+use hepto_base::{PersistentClock, Timestamp};
 use hepto_ddns::{Client, Failure, Settings, Tasks, Update, send_update};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_ingress_failover::{Action, CheckResult, DnsRole, FamilyState, Ingress, Inputs, Message};
@@ -119,7 +119,7 @@ impl OwnNode {
     fn start_check<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> Option<T> + Send + 'static,
-        on_result: impl FnOnce(&mut Ingress, T, u64) + 'static,
+        on_result: impl FnOnce(&mut Ingress, T, Timestamp) + 'static,
     ) {
         self.tasks.spawn(work, |own, result| {
             if let Some(result) = result.flatten() {
@@ -136,7 +136,7 @@ impl OwnNode {
             let lookups = names.iter().map(|name| lookup(name, provider.as_ref()));
             let mut clients = provider.iter().flat_map(Client::resolve);
             let lacks_ipv4 = is_ipv6_only && clients.any(|client| client.is_ipv4_only());
-            (Vec::from_iter(lookups), lacks_ipv4)
+            (lookups.collect::<Vec<_>>(), lacks_ipv4)
         };
         self.tasks.spawn(work, |own, result| {
             let (lookups, lacks_ipv4) = result.unwrap_or((Vec::new(), own.lacks_ipv4));
@@ -159,7 +159,7 @@ impl OwnNode {
         });
     }
 
-    fn log_changes(&mut self, now: u64) {
+    fn log_changes(&mut self, now: Timestamp) {
         let role = self.ingress.dns_role();
         if let Some(role) = role.filter(|role| Some(*role) != self.logged_role) {
             tracing::info!(
@@ -181,11 +181,11 @@ impl OwnNode {
     }
 
     /// Whether visitors reach this node in the family of `address`.
-    pub fn is_reachable(&self, address: IpAddr, now: u64) -> bool {
+    pub fn is_reachable(&self, address: IpAddr, now: Timestamp) -> bool {
         self.ingress.families(now)[usize::from(address.is_ipv6())].state == FamilyState::Reachable
     }
 
-    pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
+    pub fn problems(&self, now: Timestamp) -> Vec<Diagnostic> {
         let mut problems = self.ingress.problems(now);
         if let Some(name) = self.setup.settings.names.first()
             && self.lacks_ipv4

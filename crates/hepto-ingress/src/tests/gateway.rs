@@ -25,7 +25,9 @@ fn references(cluster: &Cluster) -> Value {
 
 async fn states(cluster: &Cluster) -> Vec<String> {
     let hosts = overview(cluster).await.hosts.into_iter();
-    Vec::from_iter(hosts.map(|it| format!("{} {}", it.host, it.state)))
+    hosts
+        .map(|certificate| format!("{} {}", certificate.host, certificate.state))
+        .collect()
 }
 
 #[tokio::test(start_paused = true)]

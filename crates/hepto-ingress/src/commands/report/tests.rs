@@ -1,5 +1,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
+use hepto_base::Timestamp;
 use hepto_ingress_failover::FamilyState::*;
 
 use super::*;
@@ -7,7 +8,7 @@ use crate::Dns;
 use crate::model::certificate_expiry::{Failure, Issuance};
 use crate::model::node_status::{NodeStatus, Problem};
 
-const EXPIRY: u64 = 1_900_000_000;
+const EXPIRY: Timestamp = Timestamp(1_900_000_000);
 
 fn node(name: &str, families: [(FamilyState, &str); 2], dns: DnsRole) -> IngressNode {
     let [ipv4, ipv6] = families.map(|(state, address)| ReachabilityStatus {
@@ -46,7 +47,7 @@ fn records(entries: &[(&str, &str)]) -> Records {
     let parse = |text: &str| text.split(' ').filter_map(|ip| ip.parse().ok()).collect();
     let entries = entries.iter();
     entries
-        .map(|(name, it)| ((*name).into(), parse(it)))
+        .map(|(name, addresses)| ((*name).into(), parse(addresses)))
         .collect()
 }
 
@@ -161,7 +162,7 @@ fn status_shows_versions_errors_and_the_next_attempt() {
     ));
     overview.hosts[0].state = CertificateState::Untrusted;
     overview.hosts[1].issuance.is_from_previous_server = true;
-    let time = UNIX_EPOCH + Duration::from_secs(EXPIRY);
+    let time = UNIX_EPOCH + Duration::from_secs(EXPIRY.0);
     for (index, next_attempt) in [(2, Some(time)), (3, None)] {
         let error = "connection refused".into();
         overview.hosts[index].issuance.failure = Some(Failure {
