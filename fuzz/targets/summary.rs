@@ -1,6 +1,7 @@
 //! The summary that a member sends, and the cluster status that is built from it.
 #![no_main]
 
+use hepto_base::Seconds;
 use hepto_cluster_status::{ClusterStatus, Node, Summary};
 use hepto_fuzz as _;
 use libfuzzer_sys::fuzz_target;
@@ -11,7 +12,7 @@ fuzz_target!(|json: &str| {
         home: name.into(),
         master: name == "mars",
         summary: Summary::decode(json),
-        summary_age_s: Some(1),
+        summary_age_s: Some(Seconds(1)),
         ..Node::default()
     };
     let text = ClusterStatus::new("labo", "venus", vec![node("mars"), node("venus")]).text();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Code, diagnostic};
 use hepto_kube::field::is_terminating;
 use serde_json::Value;
@@ -10,7 +11,7 @@ use crate::object::{
     Key, NamespacedProblem, condition, count, identifier, is_unmonitored, items, text,
 };
 use crate::suppressions::Suppressions;
-use crate::workloads::MIN_STALLED_SECONDS;
+use crate::workloads::MIN_STALLED_TIME;
 
 /// Flux also gives these reasons when it times out waiting for pods.
 const UNREADY_POD_REASONS: [&str; 3] = ["HealthCheckFailed", "InstallFailed", "UpgradeFailed"];
@@ -52,7 +53,7 @@ impl Observed {
 /// A period without success, which one poll passes to the next.
 #[derive(Clone)]
 pub struct Failure {
-    since: u64,
+    since: Timestamp,
     reason: String,
     is_reported: bool,
 }
@@ -82,7 +83,8 @@ impl GitOps {
 
     /// Takes an Application.
     pub fn add_argo(&mut self, object: &Value) {
-        let mut conditions = items(object, "/status/conditions").map(|it| text(it, "/type"));
+        let mut conditions =
+            items(object, "/status/conditions").map(|condition| text(condition, "/type"));
         let error = conditions.find(|kind| kind.ends_with("Error"));
         let has_retried = count(object, "/status/operationState/retryCount") > 0;
         let status = match (error, text(object, "/status/operationState/phase")) {
@@ -125,13 +127,13 @@ impl GitOps {
         failures: &mut BTreeMap<Key, Failure>,
         known: &[NamespacedProblem],
         suppressions: &Suppressions,
-        now: u64,
+        now: Timestamp,
     ) -> Vec<NamespacedProblem> {
         self.update(failures, now);
         let explains_pods = |namespace: &String| {
-            let mut known = known.iter().filter(|it| it.namespace == *namespace);
+            let mut known = known.iter().filter(|known| known.namespace == *namespace);
             suppressions.namespaces.contains(namespace)
-                || known.any(|it| POD_PROBLEMS.contains(&it.problem.code()))
+                || known.any(|known| POD_PROBLEMS.contains(&known.problem.code()))
         };
         let mut problems = Vec::new();
         for (key, observed) in &self.objects {
@@ -144,7 +146,7 @@ impl GitOps {
             if is_explained {
                 failure.since = now;
             }
-            failure.is_reported |= now - failure.since >= MIN_STALLED_SECONDS;
+            failure.is_reported |= now.duration_since(failure.since) >= MIN_STALLED_TIME;
             if failure.is_reported && !suppressions.namespaces.contains(&key.namespace) {
                 let Key {
                     namespace,
@@ -181,13 +183,15 @@ impl GitOps {
         !blockers.is_empty() && !blockers.contains(key)
     }
 
-    fn update(&self, failures: &mut BTreeMap<Key, Failure>, now: u64) {
+    fn update(&self, failures: &mut BTreeMap<Key, Failure>, now: Timestamp) {
         let mut previous = std::mem::take(failures);
         for (key, observed) in &self.objects {
             let mut failure = match (&observed.status, previous.remove(key)) {
                 (Status::Applied, _) | (Status::Reconciling, None) => continue,
                 // The wait has ended, and the first attempt may take long.
-                (Status::Reconciling, Some(it)) if it.waits_for_dependency() && !it.is_reported => {
+                (Status::Reconciling, Some(failure))
+                    if failure.waits_for_dependency() && !failure.is_reported =>
+                {
                     continue;
                 }
                 (_, Some(failure)) => failure,
@@ -214,8 +218,11 @@ fn flux_reason(object: &Value, ready: &Value) -> String {
         "RollbackSucceeded" | "UninstallSucceeded"
     );
     let causes = ["Released", "TestSuccess"].map(|kind| condition(object, kind, "False"));
-    let cause = causes.into_iter().flatten().next().filter(|_| is_undone);
-    identifier(text(cause.unwrap_or(ready), "/reason"))
+    let cause = match causes.into_iter().flatten().next() {
+        Some(cause) if is_undone => cause,
+        _ => ready,
+    };
+    identifier(text(cause, "/reason"))
 }
 
 /// A reference omits the namespace and the kind that the object has itself.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use crate::inventory::{Application, Inventory, Volume};
@@ -17,7 +18,7 @@ pub fn predict(lost: &[String], nodes: &[Node], inventory: &Inventory) -> Vec<Pr
         inside,
         outside,
     };
-    let mut effects = Vec::from_iter(loss.kubernetes());
+    let mut effects: Vec<_> = loss.kubernetes().into_iter().collect();
     let has_quorum = effects
         .iter()
         .all(|effect| effect.code() == Code::I_LOSS_AUTOMATIC);
@@ -26,7 +27,10 @@ pub fn predict(lost: &[String], nodes: &[Node], inventory: &Inventory) -> Vec<Pr
     effects.extend(loss.uncovered(inventory));
 
     let stateless = applications().filter(|application| {
-        let has_data = (application.volumes.iter()).any(|volume| lost.contains(&volume.primary));
+        let has_data = application
+            .volumes
+            .iter()
+            .any(|volume| lost.contains(&volume.primary));
         !has_data
             && application.pods > 0
             && lost.iter().any(|node| application.nodes.contains(node))
@@ -50,7 +54,7 @@ pub fn predict(lost: &[String], nodes: &[Node], inventory: &Inventory) -> Vec<Pr
 }
 
 /// Rounds an estimate to the nearest minute or hour, because messages truncate it to that unit.
-pub fn rounded(seconds: u64) -> Duration {
+pub fn rounded(Seconds(seconds): Seconds) -> Duration {
     let unit = if seconds < 3600 { 60 } else { 3600 };
     Duration::from_secs((seconds.saturating_add(unit / 2) / unit).max(1) * unit)
 }
@@ -71,7 +75,7 @@ impl Loss<'_> {
     }
 
     fn kubernetes(&self) -> Option<Diagnostic> {
-        let lost = Vec::from_iter(self.inside.iter().filter(|node| node.master));
+        let lost: Vec<_> = self.inside.iter().filter(|node| node.master).collect();
         let master = lost.first()?;
         let others = || self.outside.iter().filter(|node| node.master);
         if 2 * others().filter(|node| node.is_ready()).count() > lost.len() + others().count() {
@@ -98,7 +102,7 @@ impl Loss<'_> {
     }
 
     /// The age of the newest backup that remains.
-    fn backup_age(&self, volume: &Volume) -> Option<u64> {
+    fn backup_age(&self, volume: &Volume) -> Option<Seconds> {
         let ages = self
             .survivors()
             .filter_map(|node| volume.backups.get(&node.name));
@@ -111,7 +115,7 @@ impl Loss<'_> {
     }
 
     fn data(&self, application: &Application, has_quorum: bool) -> Option<Diagnostic> {
-        let mut volumes = Vec::from_iter(&application.volumes);
+        let mut volumes: Vec<_> = application.volumes.iter().collect();
         volumes.retain(|volume| self.lost.contains(&volume.primary) && !volume.stays_behind());
         let has_successor = |volume: &&Volume| {
             self.survivors()
@@ -131,8 +135,10 @@ impl Loss<'_> {
         }
         let ages = volumes.iter().filter_map(|volume| self.backup_age(volume));
         let namespace = &application.namespace;
-        let age = Duration::from_secs(ages.max()?);
-        let time = (volumes.iter()).try_fold(0, |max, volume| Some(volume.estimate_s?.max(max)));
+        let age = ages.max()?.duration();
+        let time = volumes
+            .iter()
+            .try_fold(Seconds(0), |max, volume| Some(volume.estimate_s?.max(max)));
         Some(match time.map(rounded) {
             None => diagnostic!(W_LOSS_OUTAGE::blocked, namespace),
             Some(_) if has_quorum && volumes.iter().all(|volume| volume.automatic) => {
@@ -163,7 +169,9 @@ impl Loss<'_> {
     }
 
     fn ingress(&self) -> Option<Diagnostic> {
-        (self.inside.iter()).find(|node| node.reports(|summary| summary.ingress_active))?;
+        self.inside
+            .iter()
+            .find(|node| node.reports(|summary| summary.ingress_active))?;
         let others = self.survivors().filter(|node| {
             node.reports(|summary| summary.ingress_active || summary.ingress_standby)
         });

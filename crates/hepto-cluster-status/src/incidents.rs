@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hepto_base::Seconds;
 use hepto_diagnostic::diagnostic;
 
 use crate::grouping::{Cause, Group, group};
@@ -13,8 +14,8 @@ use crate::node::{Node, NodeState};
 use crate::status::{ClusterStatus, Home};
 use crate::summary::Problem;
 
-/// After this many seconds, every node has noticed that another one is offline.
-const DETECTION_SECONDS: u64 = 180;
+/// After this time, every node has noticed that another one is offline.
+const DETECTION_TIME: Seconds = Seconds(180);
 
 impl ClusterStatus {
     /// Returns the last known applications.
@@ -99,7 +100,7 @@ impl ClusterStatus {
                 && other.reports(|summary| !summary.unreachable.contains(&node.name))
         };
         let is_partition =
-            node.offline_s > Some(DETECTION_SECONDS) && self.nodes.iter().any(reaches_it);
+            node.offline_s > Some(DETECTION_TIME) && self.nodes.iter().any(reaches_it);
         node.state == NodeState::Offline && !is_partition
     }
 

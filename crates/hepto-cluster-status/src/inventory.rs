@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
+use hepto_base::{Seconds, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Inventory {
     /// Seconds since the master read it.
-    pub age_s: u64,
+    pub age_s: Seconds,
     /// The zone of each node that has one.
     pub zones: BTreeMap<String, String>,
     /// The version of each node's kubelet.
@@ -71,11 +72,11 @@ pub struct Volume {
     /// Whether an annotation disables its backups.
     pub excluded: bool,
     /// The age in seconds of the newest known backup, by backup node.
-    pub backups: BTreeMap<String, u64>,
+    pub backups: BTreeMap<String, Seconds>,
     /// Whether it fails over without an administrator.
     pub automatic: bool,
     /// The estimated seconds of a failover; `null` if no node could take over.
-    pub estimate_s: Option<u64>,
+    pub estimate_s: Option<Seconds>,
     /// The nodes in other homes that run other instances of the same database.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<String>,
@@ -109,46 +110,49 @@ pub struct Site {
     #[schemars(with = "Vec<String>")]
     pub nodes: BTreeSet<String>,
     /// Seconds for which one of its Services has had no ready pod, or no Gateway has served it; `null` if it is up.
-    pub down_s: Option<u64>,
+    pub down_s: Option<Seconds>,
     /// The certificate's state, as in `ingress status`; `null` without `ingress enable`.
     pub certificate: Option<String>,
     /// The certificate's expiry in seconds since the Unix epoch.
-    pub not_after: Option<u64>,
+    #[schemars(with = "Option<u64>")]
+    pub not_after: Option<Timestamp>,
 }
 
 impl Inventory {
     /// Whether several polls are missing, so that this is only the last known state.
     pub fn is_stale(&self) -> bool {
-        self.age_s > 180
+        self.age_s > Seconds(180)
     }
 
     pub(crate) fn volumes_mut(&mut self) -> impl Iterator<Item = &mut Volume> {
-        (self.applications.iter_mut()).flat_map(|application| &mut application.volumes)
+        self.applications
+            .iter_mut()
+            .flat_map(|application| &mut application.volumes)
     }
 
     /// Advances the ages. They are relative, so the clocks of two nodes need not agree.
-    pub(crate) fn advance(&mut self, seconds: u64) {
-        self.age_s = self.age_s.saturating_add(seconds);
+    pub(crate) fn advance(&mut self, elapsed: Seconds) {
+        self.age_s = self.age_s.saturating_add(elapsed);
         for age in self
             .volumes_mut()
             .flat_map(|volume| volume.backups.values_mut())
         {
-            *age = age.saturating_add(seconds);
+            *age = age.saturating_add(elapsed);
         }
     }
 
     /// Clears what changes by itself: times, and the pod counts during a rollout.
     pub(crate) fn without_times(mut self) -> Inventory {
-        self.advance(u64::MAX);
+        self.advance(Seconds(u64::MAX));
         for volume in self.volumes_mut() {
-            volume.estimate_s = volume.estimate_s.and(Some(0));
+            volume.estimate_s = volume.estimate_s.and(Some(Seconds(0)));
         }
         for application in &mut self.applications {
             application.pods = 0;
             application.ready_pods = application.ready_pods.min(1);
         }
         for site in &mut self.sites {
-            site.down_s = site.down_s.and(Some(0));
+            site.down_s = site.down_s.and(Some(Seconds(0)));
         }
         self
     }
@@ -163,8 +167,8 @@ impl Site {
 
     /// The day on which the certificate expires: `2027-03-25`.
     pub fn expiry_date(&self) -> Option<String> {
-        const END_OF_YEAR_9999: u64 = 253_402_300_799;
-        let time = UNIX_EPOCH + Duration::from_secs(self.not_after?.min(END_OF_YEAR_9999));
+        const END_OF_YEAR_9999: Timestamp = Timestamp(253_402_300_799);
+        let time = UNIX_EPOCH + Duration::from_secs(self.not_after?.min(END_OF_YEAR_9999).0);
         Some(format!(
             "{:.10}",
             humantime::format_rfc3339(time).to_string()

@@ -1,7 +1,9 @@
 //! Finds the Jobs and CronJobs that fail or cannot start.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Text, diagnostic, text};
 use hepto_kube::field::is_terminating;
 use serde_json::Value;
@@ -12,13 +14,13 @@ use crate::object::{
     Key, NamespacedProblem, condition, count, identifier, is_unmonitored, items, text, time,
 };
 use crate::suppressions::Suppressions;
-use crate::workloads::MIN_STALLED_SECONDS;
+use crate::workloads::MIN_STALLED_TIME;
 
 /// A Job gives up only after ten minutes by default, so fewer failed attempts count too.
 const MIN_FAILED_ATTEMPTS: u64 = 2;
 
 /// A scheduled run that takes longer is taken to hang. It may block all later ones.
-const MAX_RUN_SECONDS: u64 = 86_400;
+const MAX_RUN_TIME: Duration = Duration::from_hours(24);
 
 /// What the pods of one Job show.
 #[derive(Default)]
@@ -35,7 +37,7 @@ struct Pods {
 
 /// A Job that has failed, or makes no progress.
 struct Failure {
-    created_at: Option<u64>,
+    created_at: Option<Timestamp>,
     owner: Option<Key>,
     /// The Job has given up.
     is_final: bool,
@@ -52,14 +54,14 @@ pub struct Jobs {
     /// The newest failure of each CronJob, and that of each other Job.
     failures: BTreeMap<Key, Failure>,
     /// By owner: the creation of its newest complete Job.
-    successes: BTreeMap<Key, Option<u64>>,
+    successes: BTreeMap<Key, Option<Timestamp>>,
     /// Except the suspended ones.
     cron_jobs: BTreeMap<Key, CronJob>,
 }
 
 impl Jobs {
     /// Takes a pod that runs to completion.
-    pub fn add_pod(&mut self, pod: &Value, now: u64) {
+    pub fn add_pod(&mut self, pod: &Value, now: Timestamp) {
         let owner = Key::of_workload(pod);
         let phase = text(pod, "/status/phase");
         let is_running = |status: &Value| status["state"]["running"].is_object();
@@ -77,7 +79,7 @@ impl Jobs {
         pods.restarts = pods.restarts.max(restarts);
         let is_working = |status: &Value| {
             let started_at = time(&status["state"]["running"]["startedAt"]);
-            started_at.is_some_and(|time| now >= time + MIN_STALLED_SECONDS)
+            started_at.is_some_and(|time| now >= time + MIN_STALLED_TIME)
         };
         pods.is_working |=
             phase == "Running" && items(pod, "/status/containerStatuses").all(is_working);
@@ -103,7 +105,7 @@ impl Jobs {
         }
     }
 
-    pub fn add_job(&mut self, job: &Value, now: u64) {
+    pub fn add_job(&mut self, job: &Value, now: Timestamp) {
         let key = Key::of("Job", job);
         let pods = self.pods.remove(&key).unwrap_or_default();
         let has = |kind| condition(job, kind, "True");
@@ -111,8 +113,10 @@ impl Jobs {
         let owner = Key::of_owner(job);
         let created_at = time(&job["metadata"]["creationTimestamp"]);
         if has("Complete").is_some() {
-            let newest = owner.map(|owner| self.successes.entry(owner).or_default());
-            newest.into_iter().for_each(|it| *it = created_at.max(*it));
+            if let Some(owner) = owner {
+                let newest = self.successes.entry(owner).or_default();
+                *newest = created_at.max(*newest);
+            }
             return;
         } else if is_ignored || is_terminating(job) {
             return;
@@ -131,8 +135,7 @@ impl Jobs {
             pods.exit.unwrap_or_else(|| text!(cause_job_failed))
         } else if has_no_pod && is_old(job, now) {
             text!(cause_no_pod)
-        } else if cron_job.is_some() && created_at.is_some_and(|time| now > time + MAX_RUN_SECONDS)
-        {
+        } else if cron_job.is_some() && created_at.is_some_and(|time| now > time + MAX_RUN_TIME) {
             text!(cause_job_hangs)
         } else {
             return;
@@ -166,7 +169,7 @@ impl Jobs {
     }
 
     /// Takes the explanation in a warning Event about `object`, and when it last occurred.
-    pub fn add_warning(&mut self, object: &Key, warning: &Text, time: Option<u64>) {
+    pub fn add_warning(&mut self, object: &Key, warning: &Text, time: Option<Timestamp>) {
         let reported = self.pending.get(object);
         if let Some(failure) = reported.and_then(|key| self.failures.get_mut(key)) {
             failure.cause = warning.clone();
@@ -189,7 +192,7 @@ impl Jobs {
         let mut previous = std::mem::take(state);
         let mut problems = Vec::new();
         self.failures
-            .retain(|_, it| it.is_final || !suppressions.has_node(&it.nodes));
+            .retain(|_, failure| failure.is_final || !suppressions.has_node(&failure.nodes));
         for (key, mut cron_job) in self.cron_jobs {
             let newest = self.failures.remove(&key);
             let newest = newest.filter(|failure| failure.created_at > cron_job.last_success);
@@ -197,7 +200,10 @@ impl Jobs {
                 cron_job.failure = Some(failure.cause.clone());
             }
             cron_job.add_inferred_failure(previous.remove(&key));
-            if let Some(cause) = newest.map(|it| it.cause).or(cron_job.failure.clone()) {
+            if let Some(cause) = newest
+                .map(|failure| failure.cause)
+                .or(cron_job.failure.clone())
+            {
                 let Key {
                     namespace, name, ..
                 } = &key;
@@ -229,13 +235,13 @@ impl Jobs {
                 )));
             }
         }
-        problems.retain(|it| !suppressions.namespaces.contains(&it.namespace));
+        problems.retain(|problem| !suppressions.namespaces.contains(&problem.namespace));
         problems
     }
 }
 
 /// The time comes from a master's clock.
-fn is_old(object: &Value, now: u64) -> bool {
+fn is_old(object: &Value, now: Timestamp) -> bool {
     let created_at = time(&object["metadata"]["creationTimestamp"]);
-    created_at.is_some_and(|time| now >= time + MIN_STALLED_SECONDS)
+    created_at.is_some_and(|time| now >= time + MIN_STALLED_TIME)
 }

@@ -46,5 +46,9 @@ pub use summary::{Problem, Summary};
 pub use text::MAX_ROWS;
 
 fn join<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    Vec::from_iter(names.into_iter().map(String::as_str)).join(", ")
+    names
+        .into_iter()
+        .map(String::as_str)
+        .collect::<Vec<_>>()
+        .join(", ")
 }

@@ -1,5 +1,6 @@
 //! One member, as this node sees it.
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ pub struct Node {
     #[schemars(with = "String")]
     pub state: NodeState,
     /// Seconds for which this node has not reached it.
-    pub offline_s: Option<u64>,
+    pub offline_s: Option<Seconds>,
     /// The version that its kubelet last reported.
     pub k3s_version: Option<String>,
     /// Whether another node has a newer hepto-node or k3s.
@@ -27,7 +28,7 @@ pub struct Node {
     /// Its last known state.
     pub summary: Option<Summary>,
     /// Seconds since that arrived.
-    pub summary_age_s: Option<u64>,
+    pub summary_age_s: Option<Seconds>,
 }
 
 /// Whether a member responds.

@@ -45,11 +45,14 @@ impl Key {
         let kind = text(owner, "/kind");
         let name = text(owner, "/name");
         let suffix = format!("-{}", text(object, "/metadata/labels/pod-template-hash"));
-        let deployment = name.strip_suffix(&suffix).filter(|_| kind == "ReplicaSet");
+        let (kind, name) = match name.strip_suffix(&suffix) {
+            Some(deployment) if kind == "ReplicaSet" => ("Deployment", deployment),
+            _ => (kind, name),
+        };
         Some(Key {
             namespace: text(object, "/metadata/namespace").into(),
-            kind: identifier(deployment.map_or(kind, |_| "Deployment")),
-            name: identifier(deployment.unwrap_or(name)),
+            kind: identifier(kind),
+            name: identifier(name),
         })
     }
 
@@ -71,7 +74,8 @@ pub fn is_unmonitored(object: &Value) -> bool {
 
 /// Returns the condition of this type, if it has this status.
 pub fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
-    items(object, "/status/conditions").find(|it| it["type"] == kind && it["status"] == status)
+    items(object, "/status/conditions")
+        .find(|condition| condition["type"] == kind && condition["status"] == status)
 }
 
 /// Returns a number, which Kubernetes omits if it is 0.
@@ -79,10 +83,10 @@ pub fn count(object: &Value, pointer: &str) -> u64 {
     object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0)
 }
 
-/// Returns a time in seconds since the Unix epoch.
-pub fn time(field: &Value) -> Option<u64> {
+/// Returns the time in a field.
+pub fn time(field: &Value) -> Option<Timestamp> {
     let time = humantime::parse_rfc3339(field.as_str()?).ok()?;
-    Some(Timestamp::from(time).0)
+    Some(Timestamp::from(time))
 }
 
 /// Restricts a name that the API server does not validate. It may become part of a command.

@@ -82,7 +82,7 @@ impl Privileges {
         let account = text(pod, "/spec/serviceAccountName");
         let trusted = self.trusted_nodes.get(&qualified(pod, account));
         let trusted = trusted.into_iter().flat_map(|nodes| nodes.split(','));
-        let mut trusted = Vec::from_iter(trusted.map(str::trim).map(String::from));
+        let mut trusted: Vec<_> = trusted.map(str::trim).map(String::from).collect();
         if node.is_empty()
             || self.masters.contains(node)
             || namespace == INGRESS_NAMESPACE
@@ -96,12 +96,12 @@ impl Privileges {
             subjects.any(|subject| subject.includes(namespace, account))
         };
         let bindings = self.rbac.bindings.iter().filter(is_own);
-        let widest = bindings.filter_map(|it| Some((self.access(it)?, &it.name)));
+        let widest = bindings.filter_map(|binding| Some((self.access(binding)?, &binding.name)));
         let Some((access, binding)) = widest.max() else {
             return;
         };
         trusted.push(node.into());
-        let trusted = Vec::from_iter(trusted.iter().map(|name| identifier(name)));
+        let trusted: Vec<_> = trusted.iter().map(|name| identifier(name)).collect();
         let problem = diagnostic!(
             W_WORKLOAD_PRIVILEGED,
             namespace,

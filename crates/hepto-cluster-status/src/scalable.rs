@@ -34,7 +34,7 @@ impl ScalableKind {
             for resource in items(version, "/resources") {
                 let plural = text(resource, "/resource");
                 let has_scale =
-                    items(resource, "/subresources").any(|it| it["subresource"] == "scale");
+                    items(resource, "/subresources").any(|entry| entry["subresource"] == "scale");
                 let is_new = kinds.iter().all(|kind| kind.plural != plural);
                 if resource["scope"] == "Namespaced" && has_scale && is_new {
                     kinds.push(ScalableKind {

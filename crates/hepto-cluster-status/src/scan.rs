@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::field::{REHEARSAL_OF, is_terminating};
 use hepto_kube::routes::{self, RouteKind, is_acme_solver};
@@ -24,7 +24,7 @@ use crate::suppressions::Suppressions;
 use crate::workloads::{Progress, Workloads};
 
 /// A site must be down at two polls, so that a restart is not reported.
-const MIN_DOWN_SECONDS: u64 = 45;
+const MIN_DOWN_TIME: Seconds = Seconds(45);
 /// Their pods belong to no application.
 const SYSTEM_NAMESPACES: [&str; 2] = ["kube-system", "hepto-ingress"];
 
@@ -43,7 +43,7 @@ pub struct ScanState {
 /// A scan in progress. It keeps only what it needs of each object.
 #[derive(Default)]
 pub struct Scan {
-    now: u64,
+    now: Timestamp,
     state: ScanState,
     inventory: Inventory,
     applications: BTreeMap<String, Application>,
@@ -62,39 +62,39 @@ impl Scan {
     /// The collections to list, in this order, each with the function that takes its objects.
     #[rustfmt::skip]
     pub const COLLECTIONS: [(&str, AddObject); 27] = [
-        (rbac::ROLES[0], |scan, it| scan.privileges.rbac.add_role(it)),
-        (rbac::ROLES[1], |scan, it| scan.privileges.rbac.add_role(it)),
-        (rbac::BINDINGS[0], |scan, it| scan.privileges.rbac.add_binding(it)),
-        (rbac::BINDINGS[1], |scan, it| scan.privileges.rbac.add_binding(it)),
+        (rbac::ROLES[0], |scan, object| scan.privileges.rbac.add_role(object)),
+        (rbac::ROLES[1], |scan, object| scan.privileges.rbac.add_role(object)),
+        (rbac::BINDINGS[0], |scan, object| scan.privileges.rbac.add_binding(object)),
+        (rbac::BINDINGS[1], |scan, object| scan.privileges.rbac.add_binding(object)),
         ("/api/v1/namespaces", Scan::add_namespace),
-        ("/api/v1/serviceaccounts", |scan, it| scan.privileges.add_account(it)),
+        ("/api/v1/serviceaccounts", |scan, object| scan.privileges.add_account(object)),
         ("/api/v1/nodes", Scan::add_node),
         ("/api/v1/pods", Scan::add_pod),
         ("/apis/apps/v1/deployments", Scan::add_deployment),
-        ("/apis/apps/v1/replicasets?labelSelector=!pod-template-hash", |scan, it| scan.workloads.add_replica_set("ReplicaSet", it)),
-        ("/api/v1/replicationcontrollers", |scan, it| scan.workloads.add_replica_set("ReplicationController", it)),
+        ("/apis/apps/v1/replicasets?labelSelector=!pod-template-hash", |scan, object| scan.workloads.add_replica_set("ReplicaSet", object)),
+        ("/api/v1/replicationcontrollers", |scan, object| scan.workloads.add_replica_set("ReplicationController", object)),
         ("/apis/apps/v1/statefulsets", Scan::add_stateful_set),
-        ("/apis/apps/v1/daemonsets", |scan, it| scan.workloads.add_daemon_set(it)),
-        ("/apis/postgresql.cnpg.io/v1/clusters", |scan, it| scan.workloads.add_database(it)),
+        ("/apis/apps/v1/daemonsets", |scan, object| scan.workloads.add_daemon_set(object)),
+        ("/apis/postgresql.cnpg.io/v1/clusters", |scan, object| scan.workloads.add_database(object)),
         ("/apis/batch/v1/jobs", Scan::add_job),
-        ("/apis/batch/v1/cronjobs", |scan, it| scan.jobs.add_cron_job(it)),
-        ("/apis/source.toolkit.fluxcd.io/v1/gitrepositories", |scan, it| scan.gitops.add_flux(it)),
-        ("/apis/source.toolkit.fluxcd.io/v1/ocirepositories", |scan, it| scan.gitops.add_flux(it)),
-        ("/apis/kustomize.toolkit.fluxcd.io/v1/kustomizations", |scan, it| scan.gitops.add_flux(it)),
-        ("/apis/helm.toolkit.fluxcd.io/v2/helmreleases", |scan, it| scan.gitops.add_flux(it)),
-        ("/apis/argoproj.io/v1alpha1/applications", |scan, it| scan.gitops.add_argo(it)),
-        ("/api/v1/services", |scan, it| scan.sites.add_service(it)),
-        ("/apis/discovery.k8s.io/v1/endpointslices", |scan, it| scan.sites.add_slice(it)),
-        (routes::GATEWAYS, |scan, it| scan.sites.add_gateway(it)),
-        (RouteKind::Ingress.collection(), |scan, it| scan.add_route(RouteKind::Ingress, it)),
-        (RouteKind::HttpRoute.collection(), |scan, it| scan.add_route(RouteKind::HttpRoute, it)),
-        (RouteKind::IngressRoute.collection(), |scan, it| scan.add_route(RouteKind::IngressRoute, it)),
+        ("/apis/batch/v1/cronjobs", |scan, object| scan.jobs.add_cron_job(object)),
+        ("/apis/source.toolkit.fluxcd.io/v1/gitrepositories", |scan, object| scan.gitops.add_flux(object)),
+        ("/apis/source.toolkit.fluxcd.io/v1/ocirepositories", |scan, object| scan.gitops.add_flux(object)),
+        ("/apis/kustomize.toolkit.fluxcd.io/v1/kustomizations", |scan, object| scan.gitops.add_flux(object)),
+        ("/apis/helm.toolkit.fluxcd.io/v2/helmreleases", |scan, object| scan.gitops.add_flux(object)),
+        ("/apis/argoproj.io/v1alpha1/applications", |scan, object| scan.gitops.add_argo(object)),
+        ("/api/v1/services", |scan, object| scan.sites.add_service(object)),
+        ("/apis/discovery.k8s.io/v1/endpointslices", |scan, object| scan.sites.add_slice(object)),
+        (routes::GATEWAYS, |scan, object| scan.sites.add_gateway(object)),
+        (RouteKind::Ingress.collection(), |scan, object| scan.add_route(RouteKind::Ingress, object)),
+        (RouteKind::HttpRoute.collection(), |scan, object| scan.add_route(RouteKind::HttpRoute, object)),
+        (RouteKind::IngressRoute.collection(), |scan, object| scan.add_route(RouteKind::IngressRoute, object)),
     ];
 
     /// Starts with the cluster's volumes, and the state that the previous scan returned.
     pub fn new(volumes: Vec<Volume>, previous: &ScanState, now: Timestamp) -> Scan {
         let mut scan = Scan {
-            now: now.0,
+            now,
             state: ScanState {
                 crash_loops: previous.crash_loops.next_poll(now),
                 ..previous.clone()
@@ -268,7 +268,7 @@ impl Scan {
         let mut state = std::mem::take(&mut self.state);
         state
             .problems
-            .retain(|it| self.namespaces_with_operation.contains(&it.namespace));
+            .retain(|entry| self.namespaces_with_operation.contains(&entry.namespace));
         for (name, host) in hosts {
             let namespace = host.namespace.clone();
             let problem = self.add_site(name, host, previous);
@@ -280,7 +280,7 @@ impl Scan {
         let waiting = namespaces.filter(|name| self.unready_node(name).is_some());
         self.suppressions
             .namespaces
-            .extend(Vec::from_iter(waiting.cloned()));
+            .extend(waiting.cloned().collect::<Vec<_>>());
         let suppressions = &self.suppressions;
         state
             .problems
@@ -294,13 +294,16 @@ impl Scan {
             .finish(failures, &state.problems, suppressions, self.now);
         state.problems.extend(unapplied);
 
-        let mut problems = Vec::from_iter(state.problems.iter().map(|it| it.problem.clone()));
+        let mut problems: Vec<_> = state
+            .problems
+            .iter()
+            .map(|entry| entry.problem.clone())
+            .collect();
         problems.extend(self.privileges.problems.into_values());
         problems.extend(self.unreadable);
-        problems.extend(
-            self.is_provisioner_waiting
-                .then(|| diagnostic!(W_K3S_PROVISIONER::no_master)),
-        );
+        if self.is_provisioner_waiting {
+            problems.push(diagnostic!(W_K3S_PROVISIONER::no_master));
+        }
         self.inventory.applications = self.applications.into_values().collect();
         problems.extend(crate::size::problems(&self.inventory));
         (self.inventory, problems, state)
@@ -311,7 +314,7 @@ impl Scan {
         let Host { namespace, problem } = found;
         let old = previous.sites.iter().find(|site| site.host == host);
         let down_s = old.and_then(|site| site.down_s);
-        let down_s = down_s.map_or(0, |seconds| seconds.saturating_add(previous.age_s));
+        let down_s = down_s.map_or(Seconds(0), |seconds| seconds.saturating_add(previous.age_s));
         let nodes = self.application(&namespace).nodes.clone();
         self.inventory.sites.push(Site {
             host: host.clone(),
@@ -320,7 +323,10 @@ impl Scan {
             down_s: problem.is_some().then_some(down_s),
             ..Site::default()
         });
-        let problem = problem.filter(|_| down_s >= MIN_DOWN_SECONDS)?;
+        let problem = problem?;
+        if down_s < MIN_DOWN_TIME {
+            return None;
+        }
         match self.unready_node(&namespace) {
             _ if self.suppressions.namespaces.contains(&namespace) => None,
             Some(node) => Some(diagnostic!(W_SITE_WAITING, host, node, namespace)),
@@ -338,5 +344,5 @@ fn is_application(workload: &Key) -> bool {
 fn is_waiting_provisioner(pod: &Value) -> bool {
     text(pod, "/metadata/namespace") == "kube-system"
         && text(pod, "/metadata/labels/app") == "local-path-provisioner"
-        && items(pod, "/status/conditions").any(|it| it["reason"] == "Unschedulable")
+        && items(pod, "/status/conditions").any(|condition| condition["reason"] == "Unschedulable")
 }

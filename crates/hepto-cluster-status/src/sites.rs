@@ -77,9 +77,10 @@ impl Sites {
         for route in kind.routes(object, &self.gateways) {
             let problem = self.problem(kind, object, &route);
             let known = self.hosts.get(&route.host);
-            let severity =
-                |problem: &Option<Diagnostic>| problem.as_ref().map(|it| !it.code().is_hint());
-            let is_worse = known.is_none_or(|it| severity(&it.problem) < severity(&problem));
+            let severity = |problem: &Option<Diagnostic>| {
+                problem.as_ref().map(|problem| !problem.code().is_hint())
+            };
+            let is_worse = known.is_none_or(|known| severity(&known.problem) < severity(&problem));
             if is_worse && !route.host.is_empty() {
                 let namespace = text(object, "/metadata/namespace").into();
                 self.hosts.insert(route.host, Host { namespace, problem });
@@ -127,12 +128,15 @@ impl Sites {
 
 /// Returns why no Gateway serves an HTTPRoute, or `None` if one does.
 fn rejection(route: &Value, gateways: &[Value]) -> Option<String> {
-    let mut reason = "NoGateway";
     // Traefik leaves the status of a route whose Gateway is gone as it was.
     let has_gateway = parents(route)
         .iter()
-        .any(|it| !it.listeners(gateways).is_empty());
-    for parent in items(route, "/status/parents").filter(|_| has_gateway) {
+        .any(|parent| !parent.listeners(gateways).is_empty());
+    let mut reason = "NoGateway";
+    if !has_gateway {
+        return Some(reason.into());
+    }
+    for parent in items(route, "/status/parents") {
         let is_failure = |condition: &&Value| {
             matches!(text(condition, "/type"), "Accepted" | "ResolvedRefs")
                 && condition["status"] != "True"

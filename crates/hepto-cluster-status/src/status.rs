@@ -64,7 +64,7 @@ impl ClusterStatus {
                 .or_default()
                 .push(node.name.clone());
         }
-        let mut problems = Vec::from_iter(nodes.iter().filter_map(Node::problem));
+        let mut problems: Vec<_> = nodes.iter().filter_map(Node::problem).collect();
         problems.extend(mark_outdated(&mut nodes));
         let home = |(name, members): (String, Vec<String>)| Home {
             if_lost: crate::home_loss::predict(&members, &nodes, known),
@@ -106,7 +106,9 @@ impl ClusterStatus {
 
     /// Whether one of these nodes does not respond. The inventory may not show that yet.
     pub fn has_offline_node(&self, names: &BTreeSet<String>) -> bool {
-        (self.nodes.iter()).any(|node| !node.is_online() && names.contains(&node.name))
+        self.nodes
+            .iter()
+            .any(|node| !node.is_online() && names.contains(&node.name))
     }
 
     /// Returns the exit code of a failed `--check`.
@@ -172,5 +174,7 @@ fn mark_outdated(nodes: &mut [Node]) -> Vec<Diagnostic> {
 /// Sort key: `v1.36.3+k3s2` has 1, 36, 3 and 2. It ends at a part such as `rc1`.
 fn numbers(version: &str) -> Vec<u64> {
     let parts = version.trim_start_matches('v').split(['.', '+', '-']);
-    Vec::from_iter(parts.map_while(|part| part.trim_start_matches("k3s").parse().ok()))
+    parts
+        .map_while(|part| part.trim_start_matches("k3s").parse().ok())
+        .collect()
 }

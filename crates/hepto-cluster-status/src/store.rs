@@ -116,7 +116,7 @@ impl Store {
     pub fn own_inventory(&self, now: Timestamp) -> Option<Inventory> {
         let (time, summary) = self.summaries.get(&self.name)?;
         let mut inventory = summary.inventory.clone()?;
-        inventory.advance(time.until(now));
+        inventory.advance(now.duration_since(*time).into());
         Some(inventory)
     }
 
@@ -153,12 +153,11 @@ impl Store {
 
     fn connected_peers(&self) -> Vec<String> {
         let is_connected = |node: &&Node| node.state == NodeState::Online && node.name != self.name;
-        Vec::from_iter(
-            self.members
-                .iter()
-                .filter(is_connected)
-                .map(|node| node.name.clone()),
-        )
+        self.members
+            .iter()
+            .filter(is_connected)
+            .map(|node| node.name.clone())
+            .collect()
     }
 
     /// Returns the requests that fetch all summaries.
@@ -235,7 +234,7 @@ impl Store {
                 && node.state != NodeState::OlderRelease
             {
                 node.summary = Some(summary.clone());
-                node.summary_age_s = Some(time.until(now));
+                node.summary_age_s = Some(now.duration_since(*time).into());
             }
         }
         (!nodes.is_empty()).then(|| ClusterStatus::new(&self.cluster, &self.name, nodes))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Code, Diagnostic, Text};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -40,9 +41,9 @@ pub struct Summary {
     /// Whether it stores a master snapshot.
     pub has_snapshot: bool,
     /// The age in seconds of the newest backup that it stores, by volume.
-    pub backups: BTreeMap<String, u64>,
+    pub backups: BTreeMap<String, Seconds>,
     /// On a master, the seconds since the last complete `volume pull`.
-    pub last_pull_age_s: Option<u64>,
+    pub last_pull_age_s: Option<Seconds>,
     /// The members that it cannot reach.
     pub unreachable: Vec<String>,
     /// The relay for each member that it cannot reach directly.
@@ -154,7 +155,10 @@ impl Problem {
     /// Returns all of its strings.
     pub fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let optional = [&mut self.fix, &mut self.what_fr, &mut self.fix_fr];
-        (optional.into_iter().flatten()).chain([&mut self.code, &mut self.what])
+        optional
+            .into_iter()
+            .flatten()
+            .chain([&mut self.code, &mut self.what])
     }
 
     /// Whether it has this code.

@@ -1,5 +1,6 @@
 //! A sample cluster.
 
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use crate::{Application, Inventory, Node, Site, Summary, Volume};
@@ -15,7 +16,7 @@ pub fn node(name: &str) -> Node {
         name: name.into(),
         home: name.into(),
         summary: Some(summary),
-        summary_age_s: Some(0),
+        summary_age_s: Some(Seconds(0)),
         ..Node::default()
     }
 }
@@ -37,8 +38,8 @@ pub fn nodes() -> Vec<Node> {
     let volume = Volume {
         name: "blog/data".into(),
         primary: "grumpy".into(),
-        backups: [("happy".into(), 240)].into(),
-        estimate_s: Some(130),
+        backups: [("happy".into(), Seconds(240))].into(),
+        estimate_s: Some(Seconds(130)),
         ..Volume::default()
     };
     let inventory = inventory(&mut nodes);
@@ -56,7 +57,7 @@ pub fn nodes() -> Vec<Node> {
             nodes: [node.into()].into(),
             down_s: None,
             certificate: Some("valid".into()),
-            not_after: Some(1_805_000_000),
+            not_after: Some(Timestamp(1_805_000_000)),
         });
     }
     inventory.k3s_versions = ["grumpy", "happy", "sleepy"]
@@ -81,8 +82,8 @@ pub fn forty_applications() -> Vec<Node> {
         let volumes = ["data", "files"].map(|claim| Volume {
             name: format!("{namespace}/{claim}"),
             primary: node.into(),
-            backups: [("happy".into(), 240)].into(),
-            estimate_s: Some(40),
+            backups: [("happy".into(), Seconds(240))].into(),
+            estimate_s: Some(Seconds(40)),
             ..Volume::default()
         });
         inventory.sites.push(Site {

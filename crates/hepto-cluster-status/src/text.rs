@@ -1,7 +1,8 @@
 //! The status as text for a terminal.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+
+use hepto_base::Seconds;
 
 use crate::grouping::Group;
 use crate::inventory::{Application, Inventory, Site, Volume};
@@ -158,7 +159,12 @@ impl ClusterStatus {
             .iter()
             .filter(|node| node.master)
             .filter_map(|node| {
-                Some((node.summary.as_ref()?.last_pull_age_s?).saturating_add(node.summary_age_s?))
+                Some(
+                    node.summary
+                        .as_ref()?
+                        .last_pull_age_s?
+                        .saturating_add(node.summary_age_s?),
+                )
             });
         let pull = pulls.min().map(|age| format!("{} ago", duration(age)));
         format!("\nlast pull: {}\n", pull.as_deref().unwrap_or("none known"))
@@ -173,8 +179,8 @@ fn omission(node: &Node) -> Option<String> {
         .then(|| format!("\n{name} has {count} more problems: run `hepto-node status` there.\n"))
 }
 
-fn duration(seconds: u64) -> String {
-    hepto_diagnostic::duration::short(Duration::from_secs(seconds))
+fn duration(seconds: Seconds) -> String {
+    hepto_diagnostic::duration::short(seconds.duration())
 }
 
 fn table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
@@ -182,7 +188,11 @@ fn table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
         return String::new();
     }
     // One long cell would widen all rows.
-    let shorten = |row: &Vec<String>| Vec::from_iter(row.iter().map(|cell| format!("{cell:.253}")));
+    let shorten = |row: &Vec<String>| {
+        row.iter()
+            .map(|cell| format!("{cell:.253}"))
+            .collect::<Vec<_>>()
+    };
     format!("\n{}", hepto_base::table(headers, rows.iter().map(shorten)))
 }
 
@@ -200,7 +210,9 @@ fn node_row(node: &Node) -> Vec<String> {
         (NodeState::OlderRelease, _) => "online; its release reports no status".into(),
         (NodeState::Online, _) => last.into(),
     };
-    if let Some(age) = node.summary_age_s.filter(|_| !node.is_online()) {
+    if let Some(age) = node.summary_age_s
+        && !node.is_online()
+    {
         state += &format!("; was {last} {} ago", duration(age));
     }
     state += if node.behind {
@@ -230,8 +242,8 @@ fn application_rows(application: &Application) -> Vec<Vec<String>> {
 }
 
 fn backups(volume: &Volume) -> String {
-    let describe = |(node, age): (&String, &u64)| format!("{node} {} ago", duration(*age));
-    match &Vec::from_iter(volume.backups.iter().map(describe))[..] {
+    let describe = |(node, age): (&String, &Seconds)| format!("{node} {} ago", duration(*age));
+    match &volume.backups.iter().map(describe).collect::<Vec<_>>()[..] {
         _ if volume.excluded => "excluded".into(),
         [] => "NO BACKUP".into(),
         backups => join(backups),

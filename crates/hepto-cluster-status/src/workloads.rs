@@ -1,7 +1,9 @@
 //! Compares the pods that are wanted with those that are ready.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Code, Diagnostic, Text, diagnostic, text};
 use hepto_kube::Ready;
 use hepto_kube::field::{is_hibernated, is_terminating};
@@ -11,9 +13,9 @@ use crate::cause;
 use crate::object::{Key, NamespacedProblem, count, is_unmonitored, text};
 use crate::suppressions::Suppressions;
 
-/// A workload must lack pods for this many seconds without progress. With the delay of a
+/// A workload must lack pods for this long without progress. With the delay of a
 /// notification, that stays below 15 minutes.
-pub const MIN_STALLED_SECONDS: u64 = 110;
+pub const MIN_STALLED_TIME: Duration = Duration::from_secs(110);
 
 /// What one poll shows of a workload.
 #[derive(Default)]
@@ -49,7 +51,7 @@ pub struct Progress {
 /// A period without all wanted pods, and without progress.
 #[derive(Clone)]
 struct Stall {
-    since: u64,
+    since: Timestamp,
     /// The highest number in this period. Pods that come and go are no progress.
     ready: u64,
     /// The number at the last poll.
@@ -121,7 +123,10 @@ impl Workloads {
     pub fn needs_scale(&self, kind: &str, object: &Value) -> bool {
         let key = Key::of(kind, object);
         let is_paused = object["spec"]["paused"] == true || object["spec"]["suspend"] == true;
-        let is_known = self.all.get(&key).is_some_and(|it| it.wanted.is_some());
+        let is_known = self
+            .all
+            .get(&key)
+            .is_some_and(|workload| workload.wanted.is_some());
         !(is_paused || is_known || self.parents.contains(&key))
     }
 
@@ -137,7 +142,9 @@ impl Workloads {
     }
 
     pub fn add_job(&mut self, job: &Value) {
-        if let Some(owner) = Key::of_owner(job).filter(|_| count(job, "/status/active") > 0) {
+        if let Some(owner) = Key::of_owner(job)
+            && count(job, "/status/active") > 0
+        {
             self.all.entry(owner).or_default().has_job = true;
         }
     }
@@ -204,7 +211,10 @@ impl Workloads {
 
     /// Returns the number of pods that each workload wants and that do not exist.
     pub fn missing_pods(&self) -> impl Iterator<Item = (&Key, u64)> {
-        let counts = self.all.iter().map(|(key, it)| (key, it.missing()));
+        let counts = self
+            .all
+            .iter()
+            .map(|(key, workload)| (key, workload.missing()));
         counts.filter(|(_, missing)| *missing > 0)
     }
 
@@ -213,7 +223,7 @@ impl Workloads {
         self,
         progress: &mut BTreeMap<Key, Progress>,
         suppressions: &Suppressions,
-        now: u64,
+        now: Timestamp,
     ) -> Vec<NamespacedProblem> {
         let mut previous = std::mem::take(progress);
         let mut problems = Vec::new();
@@ -252,7 +262,7 @@ impl Workload {
         self.missing() > 0 || self.ready < self.pods || is_outdated
     }
 
-    fn problem(self, key: &Key, stall: &mut Option<Stall>, now: u64) -> Option<Diagnostic> {
+    fn problem(self, key: &Key, stall: &mut Option<Stall>, now: Timestamp) -> Option<Diagnostic> {
         let updated = self.updated.unwrap_or(0);
         let stall = stall.get_or_insert(Stall {
             since: now,
@@ -269,7 +279,7 @@ impl Workload {
         stall.updated = updated;
         // After a step back of the clock, the period starts again.
         stall.since = stall.since.min(now);
-        let is_stalled = now - stall.since >= MIN_STALLED_SECONDS;
+        let is_stalled = now.duration_since(stall.since) >= MIN_STALLED_TIME;
         let problem = match stall.reported_as {
             Some(Code::W_WORKLOAD_UNAVAILABLE) => self.diagnostic(key),
             _ if self.crash.is_some() => self.crash?,
@@ -305,7 +315,7 @@ impl Workload {
         let ready = self.ready;
         let wanted = self
             .wanted
-            .map_or(self.pods, |it| it.saturating_sub(self.absent));
+            .map_or(self.pods, |wanted| wanted.saturating_sub(self.absent));
         let cause = self.cause();
         let state = if ready < wanted {
             text!(workload_lacks_pods, ready, wanted)

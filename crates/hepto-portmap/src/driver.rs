@@ -275,7 +275,7 @@ impl Worker {
     /// Waits for a command, a message from the router, or `until`.
     fn wait(&mut self, until: Option<Instant>, announcements: Option<&UdpSocket>) {
         let sockets = [announcements.map(AsFd::as_fd), self.upnp.search_socket()];
-        let sockets = Vec::from_iter(sockets.into_iter().flatten());
+        let sockets: Vec<_> = sockets.into_iter().flatten().collect();
         let timeout = until.map(|until| until.saturating_duration_since(Instant::now()));
         self.wakeup.wait(&sockets, timeout);
         let router = self.ipv4.map(|route| route.router);

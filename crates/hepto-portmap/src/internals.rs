@@ -17,7 +17,10 @@ pub fn decode(bytes: &[u8]) -> Vec<String> {
         announcement::is_announcement(bytes),
         http::is_complete(bytes),
     );
-    let mut copied = Vec::from_iter(search::location(bytes).map(|(_, path)| path));
+    let mut copied: Vec<_> = search::location(bytes)
+        .map(|(_, path)| path)
+        .into_iter()
+        .collect();
     if let Some(response) = http::parse(bytes) {
         let _ = soap::parse(response.status, &response.body);
         let mut description = Description::default();

@@ -35,7 +35,10 @@ impl Outcome {
     /// Returns the external port if it suggests a range that has neither `internal` nor the web
     /// ports. That is no proof: a router may also assign ports at random.
     pub fn port_in_other_range(&self, internal: u16) -> Option<u16> {
-        let external = self.endpoint().filter(|it| it.is_ipv4())?.port();
+        let external = self
+            .endpoint()
+            .filter(|endpoint| endpoint.is_ipv4())?
+            .port();
         let block = external / BLOCK_SIZE;
         (block != 0 && block != internal / BLOCK_SIZE).then_some(external)
     }

@@ -90,8 +90,8 @@ pub fn exchange<T>(
     for attempt in 0..attempts as u32 {
         socket.send(request).map_err(unreachable)?;
         let deadline = Instant::now() + TIMEOUTS.delay(attempt);
-        while let Some(remaining) =
-            time_until(deadline).filter(|_| attempt == 0 || !shutdown.is_requested())
+        while let Some(remaining) = time_until(deadline)
+            && (attempt == 0 || !shutdown.is_requested())
         {
             socket
                 .set_read_timeout(Some(remaining.min(POLL_INTERVAL)))

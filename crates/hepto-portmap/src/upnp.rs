@@ -188,7 +188,7 @@ impl Upnp {
         };
         let mut services = match route.own {
             IpAddr::V4(_) => description.forwards,
-            IpAddr::V6(_) => Vec::from_iter(description.firewall),
+            IpAddr::V6(_) => description.firewall.into_iter().collect(),
         };
         services.sort_by_key(|service| {
             self.active

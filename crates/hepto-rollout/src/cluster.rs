@@ -82,7 +82,7 @@ impl Cluster {
             .await
             .map_err(api_error)?;
         let mut nodes = join_all(objects.iter().map(|object| self.node(object))).await;
-        let agents = Vec::from_iter(nodes.extract_if(.., |node| !node.is_master));
+        let agents: Vec<_> = nodes.extract_if(.., |node| !node.is_master).collect();
         nodes.extend(agents);
         Ok(nodes)
     }
@@ -129,7 +129,7 @@ impl Cluster {
     pub(crate) async fn exempt_operations(&self, health: &mut Health) -> Result<(), Diagnostic> {
         for namespace in health.unhealthy_namespaces() {
             let record = self.storage.record(&namespace).await.map_err(api_error)?;
-            let record = record.and_then(|it| serde_json::from_str::<Value>(&it.json).ok());
+            let record = record.and_then(|record| serde_json::from_str::<Value>(&record.json).ok());
             if record.is_some_and(|record| record["operation"].is_object()) {
                 health.exempt(&namespace);
             }

@@ -53,17 +53,21 @@ pub fn ensure_started(kube: &Kube, members: &Members) -> Option<Diagnostic> {
 
 /// What changes after a command, and when a node joins, returns or gets another k3s.
 fn triggers(state: &State) -> Vec<(Option<String>, Option<String>, bool)> {
-    Vec::from_iter(state.cached_nodes().iter().map(|node| {
-        let annotations = node.metadata.annotations.as_ref();
-        let revision = annotations.and_then(|all| all.get(WAKE_ANNOTATION).cloned());
-        let info = node
-            .status
-            .iter()
-            .flat_map(|status| &status.node_info)
-            .next();
-        let version = info.map(|info| info.kubelet_version.clone());
-        (revision, version, node.is_ready())
-    }))
+    state
+        .cached_nodes()
+        .iter()
+        .map(|node| {
+            let annotations = node.metadata.annotations.as_ref();
+            let revision = annotations.and_then(|all| all.get(WAKE_ANNOTATION).cloned());
+            let info = node
+                .status
+                .iter()
+                .flat_map(|status| &status.node_info)
+                .next();
+            let version = info.map(|info| info.kubelet_version.clone());
+            (revision, version, node.is_ready())
+        })
+        .collect()
 }
 
 async fn lead(cluster: &Cluster, state: &SharedState, timers: &mut Timers) {

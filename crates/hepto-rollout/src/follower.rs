@@ -57,17 +57,20 @@ pub fn serve(config: &Config, service: &Service) -> Option<Arc<Mutex<Report>>> {
     let is_opted_in = config.k3s.as_ref()?.cluster_upgrades && is_eligible(config);
     let directory = config.node_directory();
     let is_master = config.is_master();
-    let report = configured(config).filter(|_| is_opted_in).map(|release| {
-        let desired = newest(&release.version, &directory);
-        Arc::new(Mutex::new(Report {
-            configured: release.version.clone(),
-            running: desired.clone(),
-            desired,
-            is_ready: false,
-            is_installing: true,
-            failure: None,
-        }))
-    });
+    let report = match configured(config) {
+        Some(release) if is_opted_in => {
+            let desired = newest(&release.version, &directory);
+            Some(Arc::new(Mutex::new(Report {
+                configured: release.version.clone(),
+                running: desired.clone(),
+                desired,
+                is_ready: false,
+                is_installing: true,
+                failure: None,
+            })))
+        }
+        _ => None,
+    };
     let shared = report.clone();
     service.handle(move |call, request: UpgradeRequest| {
         let Some(mut report) = shared.as_deref().map(lock) else {

@@ -69,7 +69,7 @@ impl Health {
     /// An offline home's pods, and replacements that fit nowhere, say nothing about the upgrade.
     fn failing(&self) -> impl Iterator<Item = &Pod> {
         let offline = self.0.iter().filter(|pod| pod.state == State::Offline);
-        let offline = BTreeSet::from_iter(offline.map(|pod| &pod.workload));
+        let offline: BTreeSet<_> = offline.map(|pod| &pod.workload).collect();
         self.0.iter().filter(move |pod| match pod.state {
             State::NotReady => true,
             State::Unscheduled => !offline.contains(&pod.workload),
@@ -96,7 +96,7 @@ impl Health {
     /// applications that have a pod there.
     pub(crate) fn dependents(&self, node: &Node) -> BTreeSet<String> {
         let local = self.0.iter().filter(|pod| pod.node == node.name);
-        let mut namespaces = BTreeSet::from_iter(local.map(|pod| pod.namespace.as_str()));
+        let mut namespaces: BTreeSet<_> = local.map(|pod| pod.namespace.as_str()).collect();
         namespaces.remove(SYSTEM_NAMESPACE);
         let depends = |pod: &&Pod| {
             node.is_master || pod.node == node.name || namespaces.contains(&*pod.namespace)

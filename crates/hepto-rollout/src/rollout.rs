@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
@@ -41,9 +42,9 @@ pub struct Rollout {
     /// The target.
     pub version: Version,
     /// For how long a node and the applications must stay healthy.
-    pub min_ready_s: u64,
+    pub min_ready_s: Seconds,
     /// For how long in total they may be unhealthy.
-    pub health_timeout_s: u64,
+    pub health_timeout_s: Seconds,
     /// The nodes that the plan has yet to downgrade. No other one is, even after a restore.
     pub downgrades: BTreeSet<String>,
     /// The overall state.
@@ -92,8 +93,8 @@ impl Rollout {
         let retried = current.filter(|old| old.version == *version && old.phase == Phase::Stopped);
         Rollout {
             version: version.clone(),
-            min_ready_s: min_ready.as_secs(),
-            health_timeout_s: health_timeout.as_secs(),
+            min_ready_s: min_ready.into(),
+            health_timeout_s: health_timeout.into(),
             downgrades: newer.map(|node| node.name.clone()).collect(),
             phase: Phase::Running,
             message: "started; it continues if you interrupt this command".into(),
@@ -131,8 +132,10 @@ impl Rollout {
         let version = if self.is_aborted() {
             self.roll_back(node, step, masters)
         } else {
-            let watched = step.watched.as_ref();
-            let broken = watched.map_or_else(|| health.unhealthy(), |it| health.broken(node, it));
+            let broken = match &step.watched {
+                Some(watched) => health.broken(node, watched),
+                None => health.unhealthy(),
+            };
             self.supervise(timers, node, &broken - &step.ignored, elapsed)
         };
         Some((&node.name, version?))
@@ -147,7 +150,9 @@ impl Rollout {
     pub(crate) fn stop(&mut self, reason: &str) {
         if !self.is_aborted() {
             self.set(Phase::Stopped, reason);
-            self.step.iter_mut().for_each(|step| step.has_failed = true);
+            if let Some(step) = &mut self.step {
+                step.has_failed = true;
+            }
         }
     }
 
@@ -193,15 +198,17 @@ impl Rollout {
         // Every master counts for the quorum, and no kubelet may be newer than an API server.
         let is_blocking = |master: &&Node| {
             let is_behind = minor(master.running()) < minor(&self.version);
-            let blocks = |next: &Node| !master.is_available() || is_behind && !next.is_master;
+            let blocks = |next: &Node| !master.is_available() || (is_behind && !next.is_master);
             master.is_master && next.is_some_and(blocks)
         };
-        let mut awaited = Vec::from_iter(nodes.iter().filter(is_blocking));
+        let mut awaited: Vec<_> = nodes.iter().filter(is_blocking).collect();
         if awaited.is_empty() {
-            if let Some((node, report)) = next.and_then(|node| Some((node, node.report()?))) {
+            if let Some(node) = next
+                && let Some(report) = node.report()
+            {
                 let unhealthy = health.unhealthy();
                 // The pods of a node that has just returned would be ignored for the whole step.
-                if !unhealthy.is_empty() && waited.as_secs() < self.min_ready_s {
+                if !unhealthy.is_empty() && waited < self.min_ready_s.duration() {
                     timers.healthy = Some(waited);
                     return self.set(Phase::Running, "waiting for pods that are not Ready");
                 }
@@ -220,7 +227,7 @@ impl Rollout {
         timers.unhealthy += elapsed;
         let may_reconnect =
             self.phase == Phase::Running && awaited.iter().any(|node| !node.is_available());
-        let names = Vec::from_iter(awaited.iter().map(|node| node.name.as_str()));
+        let names: Vec<_> = awaited.iter().map(|node| node.name.as_str()).collect();
         if names.is_empty() {
             self.set(Phase::Complete, "the upgrade is complete");
         } else if !may_reconnect || timers.unhealthy >= RECONNECT_TIMEOUT {
@@ -251,15 +258,16 @@ impl Rollout {
             }
             Some(_) if !node.is_available() => "k3s is not ready".into(),
             Some(_) if !unhealthy.is_empty() => {
-                format!("not ready: {}", Vec::from_iter(unhealthy).join(", "))
+                let workloads: Vec<String> = unhealthy.into_iter().collect();
+                format!("not ready: {}", workloads.join(", "))
             }
-            Some(_) if timers.unhealthy.as_secs() > self.health_timeout_s => {
+            Some(_) if Seconds::from(timers.unhealthy) > self.health_timeout_s => {
                 "the API server keeps failing".into()
             }
             Some(_) => {
                 timers.healthy = Some(healthy.map_or(Duration::ZERO, |time| time + elapsed));
                 self.message = format!("{name}: checking that it stays healthy");
-                if timers.healthy >= Some(Duration::from_secs(self.min_ready_s)) {
+                if timers.healthy >= Some(self.min_ready_s.duration()) {
                     self.step = None;
                     *timers = Timers::default();
                     self.downgrades.remove(name);
@@ -270,7 +278,7 @@ impl Rollout {
         };
         timers.unhealthy += elapsed;
         self.set(Phase::Running, &format!("{name}: {obstacle}"));
-        if timers.unhealthy.as_secs() > self.health_timeout_s {
+        if Seconds::from(timers.unhealthy) > self.health_timeout_s {
             *timers = Timers::default();
             self.stop(&self.message.clone());
         }
@@ -283,8 +291,8 @@ impl Rollout {
         let previous = step.previous;
         // A new minor version migrates objects, and even a patch release may upgrade etcd's data.
         let is_data_compatible = masters == 1 && minor(&previous) == minor(&self.version);
-        let is_safe = !node.is_master || is_data_compatible && report.failure.is_none();
-        let is_needed = report.running != self.version || step.has_failed && is_safe;
+        let is_safe = !node.is_master || (is_data_compatible && report.failure.is_none());
+        let is_needed = report.running != self.version || (step.has_failed && is_safe);
         let is_allowed = rank(&report.configured) <= rank(&previous);
         if report.desired == self.version && is_needed && is_allowed {
             return Some(previous);

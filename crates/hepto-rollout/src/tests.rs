@@ -197,8 +197,12 @@ fn step_breaks_only_revisions_that_depended_on_its_node() {
         }
         health
     };
-    let broken =
-        |node, after: Health| Vec::from_iter(after.broken(node, &health(true).dependents(node)));
+    let broken = |node, after: Health| {
+        after
+            .broken(node, &health(true).dependents(node))
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
     assert_eq!(broken(agent, health(false)), ["blog/db", "blog/web"]);
     let mut restoring = health(false);
     restoring.exempt("blog");
@@ -306,7 +310,7 @@ fn only_pods_that_should_be_ready_count() {
         );
     }
     assert_eq!(
-        Vec::from_iter(health.unhealthy()),
+        health.unhealthy().into_iter().collect::<Vec<_>>(),
         ["blog/crashes", "blog/pending"]
     );
 }

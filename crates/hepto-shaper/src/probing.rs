@@ -121,7 +121,7 @@ impl Controller {
             let is_new_site = |peer: &&Peer| {
                 self.reflectors
                     .values()
-                    .all(|(it, _)| it.site() != peer.site())
+                    .all(|(reflector, _)| reflector.site() != peer.site())
             };
             let candidates = peers.iter().filter(is_new_site);
             let Some(peer) = candidates.min_by_key(|peer| peer.round_trip.unwrap_or(Duration::MAX))
@@ -134,7 +134,10 @@ impl Controller {
 
     /// Records the result of a probe.
     pub fn on_sample(&mut self, now: Duration, key: &[u8; 32], sample: Sample) {
-        let [up, down] = self.directions.each_ref().map(|it| it.rate.rate());
+        let [up, down] = self
+            .directions
+            .each_ref()
+            .map(|direction| direction.rate.rate());
         if let Some((peer, reflector)) = self.reflectors.get_mut(key) {
             reflector.record(
                 now,
@@ -158,7 +161,7 @@ impl Controller {
         let is_limited = self
             .directions
             .iter()
-            .any(|it| it.limiter.limit().is_some());
+            .any(|direction| direction.limiter.limit().is_some());
         if rate > BUSY_RATE && (rate < MAX_RATE || is_limited) {
             self.last_busy = Some(now);
         }
@@ -192,7 +195,11 @@ impl Controller {
         let is_mostly_peers = direction.shares.1.rate() >= direction.shares.0.rate() / 2.0;
         let observed = Observation {
             rate: direction.rate.rate(),
-            signal: signal.filter(|_| !(is_single && is_mostly_peers && index == DOWN)),
+            signal: if is_single && is_mostly_peers && index == DOWN {
+                None
+            } else {
+                signal
+            },
             is_confirmed: !is_single || is_mostly_peers,
         };
         direction.limiter.update(now, elapsed, observed);

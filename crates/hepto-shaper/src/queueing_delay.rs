@@ -112,7 +112,8 @@ impl Reflector {
         if gap.is_none_or(|gap| gap > REPLY_TIMEOUT) {
             self.history.clear();
             self.base_outbound_ms = None;
-            let known = known_round_trip.map_or(f64::INFINITY, |it| it.as_secs_f64() * 1e3);
+            let known =
+                known_round_trip.map_or(f64::INFINITY, |round_trip| round_trip.as_secs_f64() * 1e3);
             self.base_round_trip_ms = self.base_round_trip_ms.min(known);
         }
         self.base_round_trip_ms = self.base_round_trip_ms.min(sample.round_trip_ms);
@@ -167,7 +168,9 @@ impl Reflector {
             return false;
         }
         self.base_round_trip_ms += delays[0];
-        if let Some(base) = self.base_outbound_ms.as_mut().filter(|_| direction == UP) {
+        if direction == UP
+            && let Some(base) = &mut self.base_outbound_ms
+        {
             *base += delays[0];
         }
         self.history.clear();
@@ -210,7 +213,10 @@ impl Reflector {
         }
         let newest = self.history[0];
         let oldest = self.history[count - 1];
-        let elapsed = newest.0.checked_sub(oldest.0).filter(|it| !it.is_zero())?;
+        let elapsed = newest
+            .0
+            .checked_sub(oldest.0)
+            .filter(|elapsed| !elapsed.is_zero())?;
         Some((newest.1[direction] - oldest.1[direction]) / 1e3 / elapsed.as_secs_f64())
     }
 }

@@ -158,7 +158,7 @@ impl World {
         };
         let offered: Vec<(f64, bool)> = self.nodes.iter().map(offered).collect();
         let household = rate(&self.household[direction], own);
-        let total = household + offered.iter().map(|it| it.0).sum::<f64>();
+        let total = household + offered.iter().map(|flow| flow.0).sum::<f64>();
         let (share, is_full) = self.links[direction].carry(total);
         let to_peer = self
             .nodes
@@ -185,7 +185,7 @@ impl World {
                 rate * STEP.as_secs_f64() * if direction == UP { 1.0 } else { share };
         }
         (
-            offered.iter().map(|it| it.0 * share).collect(),
+            offered.iter().map(|flow| flow.0 * share).collect(),
             household * share,
         )
     }

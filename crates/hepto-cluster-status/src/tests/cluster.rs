@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use serde_json::{Value, json};
 
 use super::scan::{add, plural};
@@ -41,7 +41,7 @@ impl Cluster {
     fn list(&self, kind: &str) -> std::slice::Iter<'_, Value> {
         self.objects
             .get(kind)
-            .map(|it| it.iter())
+            .map(|objects| objects.iter())
             .unwrap_or_default()
     }
 
@@ -52,7 +52,8 @@ impl Cluster {
         }
         let paths = Scan::COLLECTIONS.map(|(path, _)| plural(path));
         for kind in paths {
-            self.list(kind).for_each(|it| add(&mut scan, kind, it));
+            self.list(kind)
+                .for_each(|object| add(&mut scan, kind, object));
         }
         for kind in ScalableKind::discover(&self.discovery) {
             for object in self.list(plural(&kind.collection())) {
@@ -63,9 +64,9 @@ impl Cluster {
             }
         }
         self.list("events")
-            .for_each(|it| add(&mut scan, "events", it));
+            .for_each(|event| add(&mut scan, "events", event));
         self.minute += 1;
-        self.inventory.advance(60);
+        self.inventory.advance(Seconds(60));
         let (inventory, problems, state) = scan.finish(&self.inventory);
         self.inventory = inventory;
         self.state = state;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use hepto_base::Seconds;
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic};
 
 use crate::testing::{after_return, forty_applications, inventory, summary};
@@ -51,7 +52,7 @@ fn missing_backups(node: &str, application: &str) -> [Diagnostic; 5] {
 fn lost_home() -> Vec<Node> {
     let mut nodes = forty_applications();
     nodes[2].state = NodeState::Offline;
-    nodes[2].offline_s = Some(100);
+    nodes[2].offline_s = Some(Seconds(100));
     nodes
 }
 
@@ -140,7 +141,7 @@ fn failover_is_offered_only_where_it_would_work() {
         status(&nodes).text()
     };
     let slow = text(|nodes| nodes[2].state = NodeState::Unresponsive);
-    let reached_by_others = text(|nodes| nodes[2].offline_s = Some(600));
+    let reached_by_others = text(|nodes| nodes[2].offline_s = Some(Seconds(600)));
     let no_quorum = text(|nodes| nodes[2].master = true);
     assert!(no_quorum.contains("hepto-node master recover"));
     let blocked = text(|nodes| change_volumes(nodes, |volume| volume.blocked = true));
@@ -314,7 +315,7 @@ fn long_tables_show_only_what_needs_attention() {
 #[test]
 fn prediction_for_a_home_has_one_command_and_the_time_of_the_last_application() {
     let mut nodes = forty_applications();
-    inventory(&mut nodes).applications[7].volumes[0].estimate_s = Some(115);
+    inventory(&mut nodes).applications[7].volumes[0].estimate_s = Some(Seconds(115));
     let status = status(&nodes);
     let groups = status.loss_groups(&status.homes[2]);
     assert_eq!(groups[0].members.len(), 20);

@@ -42,7 +42,7 @@ fn cluster(objects: &[(&'static str, Value)]) -> Cluster {
 #[test]
 fn only_custom_kinds_with_a_scale_are_discovered_and_each_once() {
     let kinds = ScalableKind::discover(&discovery());
-    let paths = Vec::from_iter(kinds.iter().map(|kind| kind.scale(&scaled(1, 1))));
+    let paths: Vec<_> = kinds.iter().map(|kind| kind.scale(&scaled(1, 1))).collect();
     assert_eq!(
         paths,
         ["/apis/mq.example/v2/namespaces/blog/queues/mail/scale"]

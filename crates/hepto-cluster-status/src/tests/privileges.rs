@@ -72,7 +72,7 @@ fn permissions_are_judged_by_where_they_apply() {
         (["", "pods", "list"], None, ""),
     ] {
         let problem = Case::new(rule, namespace).problem();
-        let message = problem.map(|it| it.message()).unwrap_or_default();
+        let message = problem.map(|problem| problem.message()).unwrap_or_default();
         assert_eq!(
             message.is_empty(),
             expected.is_empty(),

@@ -12,7 +12,10 @@ fn stored_summaries_are_preserved() {
     for release in releases_with(FILE) {
         let summaries: Summaries = StateFile::new(release.join(FILE)).read().unwrap().unwrap();
         assert_preserved(&read_json(&release, FILE), &summaries);
-        assert_eq!(Vec::from_iter(summaries.keys()), ["mars", "pluto", "venus"]);
+        assert_eq!(
+            summaries.keys().collect::<Vec<_>>(),
+            ["mars", "pluto", "venus"]
+        );
 
         let (_, master) = &summaries["mars"];
         assert!(master.ready);
@@ -22,7 +25,7 @@ fn stored_summaries_are_preserved() {
         let volume = &inventory.applications[0].volumes[0];
         assert_eq!(volume.name, "blog/data");
         assert_eq!(volume.primary, "pluto");
-        assert_eq!(Vec::from_iter(volume.backups.keys()), ["mars", "venus"]);
+        assert_eq!(volume.backups.keys().collect::<Vec<_>>(), ["mars", "venus"]);
     }
 }
 

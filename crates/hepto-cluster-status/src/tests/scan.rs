@@ -1,4 +1,4 @@
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Code, Diagnostic};
 use serde_json::{Value, json};
 
@@ -53,7 +53,7 @@ fn poll_with(
     for (kind, object) in kinds.iter().zip(objects) {
         add(&mut scan, kind, object);
     }
-    inventory.advance(60);
+    inventory.advance(Seconds(60));
     let problems;
     (*inventory, problems, *crash_loops) = scan.finish(inventory);
     problems

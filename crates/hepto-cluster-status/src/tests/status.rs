@@ -1,3 +1,4 @@
+use hepto_base::Seconds;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 
 use crate::testing::{inventory, node, nodes, summary};
@@ -49,8 +50,13 @@ fn copies_on_an_offline_node_do_not_count() {
 
 #[test]
 fn versions_are_compared_by_their_numbers() {
-    let behind =
-        |nodes: &[Node]| Vec::from_iter(status(nodes).nodes.iter().map(|node| node.behind));
+    let behind = |nodes: &[Node]| {
+        status(nodes)
+            .nodes
+            .iter()
+            .map(|node| node.behind)
+            .collect::<Vec<_>>()
+    };
     let mut nodes = nodes();
     assert_eq!(behind(&nodes), [false; 3]);
     summary(&mut nodes[1]).version = "0.10.0".into();
@@ -68,13 +74,13 @@ fn backup_ages_stay_current_without_the_master() {
     };
     let mut nodes = nodes();
     nodes[0].state = NodeState::Offline;
-    nodes[0].summary_age_s = Some(7000);
+    nodes[0].summary_age_s = Some(Seconds(7000));
     assert!(status(&nodes).is_inventory_stale());
-    assert_eq!(age(&nodes), 7240);
+    assert_eq!(age(&nodes), Seconds(7240));
     summary(&mut nodes[1])
         .backups
-        .insert("blog/data".into(), 60);
-    assert_eq!(age(&nodes), 60);
+        .insert("blog/data".into(), Seconds(60));
+    assert_eq!(age(&nodes), Seconds(60));
 }
 
 #[test]
@@ -189,6 +195,7 @@ fn data_that_no_failover_restores_is_named() {
             .if_lost
             .contains(&(&restarts).into())
     );
-    inventory(&mut nodes).applications[1].volumes[0].backups = [("happy".into(), 60)].into();
+    inventory(&mut nodes).applications[1].volumes[0].backups =
+        [("happy".into(), Seconds(60))].into();
     assert_effect(&nodes, 2, diagnostic!(W_LOSS_OUTAGE::uncovered, volumes));
 }

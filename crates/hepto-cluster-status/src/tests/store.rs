@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_rpc::{Error, Reason};
 use serde_json::value::to_raw_value;
 
@@ -44,11 +44,11 @@ fn pushes(seconds: u64, step: usize, change: fn(&mut [Node], u64)) -> usize {
 fn healthy_month_has_one_push_a_day() {
     let count = pushes(30 * 86_400, 3600, |nodes, time| {
         let volume = &mut inventory(nodes).applications[0].volumes[0];
-        volume.backups = [("happy".into(), time % 899)].into();
-        volume.estimate_s = Some(time);
+        volume.backups = [("happy".into(), Seconds(time % 899))].into();
+        volume.estimate_s = Some(Seconds(time));
         summary(&mut nodes[0])
             .backups
-            .insert("wiki/data".into(), time);
+            .insert("wiki/data".into(), Seconds(time));
     });
     assert_eq!(count, 30);
 }
@@ -144,8 +144,9 @@ fn remote_text_cannot_control_the_terminal() {
     let hostile = "a\x1b[2J\r\n\u{9b}\u{202e}\x7f\\n\"é";
     let mut store = store("happy");
     let mut nodes = nodes();
-    inventory(&mut nodes).applications[0].volumes[0].backups = [(hostile.into(), u64::MAX)].into();
-    inventory(&mut nodes).sites[0].not_after = Some(u64::MAX);
+    inventory(&mut nodes).applications[0].volumes[0].backups =
+        [(hostile.into(), Seconds(u64::MAX))].into();
+    inventory(&mut nodes).sites[0].not_after = Some(Timestamp::MAX);
     summary(&mut nodes[0]).version = "9".repeat(70_000);
     summary(&mut nodes[0]).problems.push(problem(hostile));
     assert!(store.receive("grumpy", &to_raw_value(&nodes[0].summary).unwrap(), NOW));

@@ -98,7 +98,11 @@ fn pod_of_any_owner_is_reported_with_or_without_a_cause() {
 #[test]
 fn rollout_is_quiet_while_it_advances_and_reported_once_it_is_stuck() {
     let mut cluster = Cluster::with(&[("deployments", replicas(9, 1)), ("pods", pod(creating()))]);
-    (cluster.objects.get_mut("pods").unwrap()).extend(vec![pod(ready()); 9]);
+    cluster
+        .objects
+        .get_mut("pods")
+        .unwrap()
+        .extend(vec![pod(ready()); 9]);
     for updated in 1..9 {
         *cluster.first("deployments") = replicas(9, updated);
         cluster.expect_quiet(2);

@@ -134,7 +134,11 @@ fn short_lease_is_renewed_early_and_zero_lease_is_refusal() {
     let mut zero = sim();
     zero.advance(20, |_, _| mapped("203.0.113.5:51820", 0));
     assert!(matches!(zero.state(), State::Refused { .. }));
-    let protocols: Vec<Protocol> = zero.requests.iter().map(|(_, it, _)| *it).collect();
+    let protocols: Vec<Protocol> = zero
+        .requests
+        .iter()
+        .map(|(_, protocol, _)| *protocol)
+        .collect();
     assert_eq!(protocols, [Protocol::Pcp, Protocol::Upnp]);
 }
 
@@ -158,7 +162,7 @@ fn failed_rounds_back_off_exponentially() {
         let rounds = sim
             .requests
             .iter()
-            .filter(|(_, it, _)| *it == Protocol::Pcp);
+            .filter(|(_, protocol, _)| *protocol == Protocol::Pcp);
         let times: Vec<u64> = rounds.map(|(at, ..)| *at).collect();
         assert_eq!(times[..6], [0, 30, 90, 210, 450, 930]);
         assert_eq!(times[7] - times[6], 900);

@@ -31,7 +31,11 @@ struct Router {
 impl Router {
     fn map(&mut self, own: IpAddr, port: Port, number: u16) -> MapResult {
         let mut external = Port { number, ..port };
-        while (self.table.get(&external)).is_some_and(|entry| *entry != (own, port)) {
+        while self
+            .table
+            .get(&external)
+            .is_some_and(|entry| *entry != (own, port))
+        {
             external.number += 1;
         }
         self.table.insert(external, (own, port));

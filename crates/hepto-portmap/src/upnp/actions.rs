@@ -28,7 +28,11 @@ pub struct ServiceClient<'a> {
 
 impl ServiceClient<'_> {
     fn call(&self, action: &str, arguments: &[(&str, &str)]) -> Result<Values, Failure> {
-        let cancel = self.cancel.filter(|_| action.starts_with("Get"));
+        let cancel = if action.starts_with("Get") {
+            self.cancel
+        } else {
+            None
+        };
         soap::call(self.route, self.service, action, arguments, cancel)
     }
 

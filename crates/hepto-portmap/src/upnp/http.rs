@@ -68,10 +68,11 @@ pub fn send_request(
     let deadline = Instant::now() + RESPONSE_TIMEOUT;
     let mut bytes = Vec::new();
     while !is_complete(&bytes) {
-        let remaining = time_until(deadline).filter(|_| !is_cancelled());
-        stream.set_read_timeout(Some(
-            remaining.ok_or(io::ErrorKind::TimedOut)?.min(POLL_INTERVAL),
-        ))?;
+        let remaining = match time_until(deadline) {
+            Some(remaining) if !is_cancelled() => remaining,
+            _ => return Err(io::ErrorKind::TimedOut.into()),
+        };
+        stream.set_read_timeout(Some(remaining.min(POLL_INTERVAL)))?;
         let mut buffer = [0; 4096];
         match stream.read(&mut buffer) {
             Err(error) if is_timeout(&error) => {}
@@ -125,7 +126,8 @@ fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn is_chunked(head: &str) -> bool {
-    header(head, "transfer-encoding").is_some_and(|it| it.eq_ignore_ascii_case("chunked"))
+    header(head, "transfer-encoding")
+        .is_some_and(|encoding| encoding.eq_ignore_ascii_case("chunked"))
 }
 
 /// Whether the response is complete. Some routers keep the connection open, and send no length or

@@ -71,7 +71,9 @@ impl Search {
                 }
             }
             let mut deadline = Instant::now() + SEARCH_TIMEOUT;
-            while let Some(remaining) = time_until(deadline).filter(|_| !shutdown.is_requested()) {
+            while let Some(remaining) = time_until(deadline)
+                && !shutdown.is_requested()
+            {
                 search
                     .socket
                     .set_read_timeout(Some(remaining.min(FOLLOW_UP_TIMEOUT)))?;

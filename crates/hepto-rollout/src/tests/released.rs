@@ -1,5 +1,6 @@
 //! A cluster upgrade that an earlier release has started (`tests/released`) is read without loss.
 
+use hepto_base::Seconds;
 use hepto_tests::{assert_preserved, read_json, releases_with};
 
 use super::simulation::version;
@@ -13,8 +14,8 @@ fn running_rollout_is_preserved() {
         assert_preserved(&released, &rollout);
         assert_eq!(rollout.version, version("v1.37.0+k3s1"));
         assert_eq!(rollout.phase, Phase::Running);
-        assert_eq!(rollout.min_ready_s, 2);
-        assert_eq!(rollout.health_timeout_s, 300);
+        assert_eq!(rollout.min_ready_s, Seconds(2));
+        assert_eq!(rollout.health_timeout_s, Seconds(300));
         assert_eq!(rollout.step.unwrap().node, "mars");
     }
 }

@@ -83,7 +83,7 @@ pub struct World {
     pub timers: Timers,
     /// Workloads that are unhealthy regardless of the upgrade.
     pub unhealthy: BTreeSet<String>,
-    now: u64,
+    tick_count: u64,
     /// Enables random outages, lost writes and requests, and changes of leader.
     seed: Option<u64>,
 }
@@ -111,7 +111,7 @@ impl World {
             masters,
             timers: Timers::default(),
             unhealthy: BTreeSet::from(["always/broken".to_owned()]),
-            now: 0,
+            tick_count: 0,
             seed: None,
         }
     }
@@ -145,14 +145,17 @@ impl World {
     }
 
     fn one_in(&self, odds: u64, event: &str) -> bool {
-        let random =
-            BuildHasherDefault::<DefaultHasher>::new().hash_one((self.seed, self.now, event));
+        let random = BuildHasherDefault::<DefaultHasher>::new().hash_one((
+            self.seed,
+            self.tick_count,
+            event,
+        ));
         self.seed.is_some() && random.is_multiple_of(odds)
     }
 
     pub fn run(&mut self, ticks: u32) {
         for _ in 0..ticks {
-            self.now += 1;
+            self.tick_count += 1;
             for index in 0..self.machines.len() {
                 let odds = if self.machines[index].is_online {
                     80
@@ -179,7 +182,7 @@ impl World {
         let mut unhealthy = self.unhealthy.clone();
         let crashes =
             |machine: &Machine| machine.fault == Fault::Application && machine.good != version(OLD);
-        if self.machines.iter().any(crashes) && !self.now.is_multiple_of(3) {
+        if self.machines.iter().any(crashes) && !self.tick_count.is_multiple_of(3) {
             unhealthy.insert("blog/wordpress".into());
         }
         let nodes = self.nodes();
@@ -202,7 +205,9 @@ impl World {
             return;
         }
         self.rollout = next;
-        if let Some((name, desired)) = request.filter(|_| !self.one_in(3, "lost request")) {
+        if let Some((name, desired)) = request
+            && !self.one_in(3, "lost request")
+        {
             assert!(!self.rollout.is_aborted() || desired == version(OLD));
             let index: usize = name[1..].parse().expect("an index");
             let machine = &mut self.machines[index];
@@ -262,7 +267,7 @@ fn random_faults_keep_the_invariants_and_converge() {
         outcomes.insert(format!("{:?}", world.rollout.phase));
     }
     assert_eq!(
-        Vec::from_iter(outcomes),
+        outcomes.into_iter().collect::<Vec<_>>(),
         ["Cancelled", "Complete", "Stopped"]
     );
 }
