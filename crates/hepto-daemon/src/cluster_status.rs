@@ -1,5 +1,8 @@
 //! Exchanges summaries with the other nodes, and on a master scans the cache for the inventory.
 //! `hepto-cluster-status` makes the decisions.
+//!
+//! It does not implement `hepto_service::Service`, because it is both the source and the consumer of
+//! the services' data: their view contains its summaries, and it summarizes their sections and problems.
 
 mod collections;
 mod convert;
@@ -95,10 +98,13 @@ impl Service {
         });
         let server = service.clone();
         requests.handle(move |call, request: Exchange| {
-            (server.runtime.block_on(server.refresh()))
+            server
+                .runtime
+                .block_on(server.refresh())
                 .ok_or(Reason::Failed.with("the node is stopping"))?;
             let mut store = lock(&server.store);
-            if (request.summary)
+            if request
+                .summary
                 .is_some_and(|json| !store.receive(&call.peer, &json, Timestamp::now()))
             {
                 return Err(Reason::Invalid.with("the summary is malformed or too large"));
@@ -241,7 +247,11 @@ impl Service {
         let volumes = status.inventory_volumes();
         let now = Timestamp::now();
         let mut scan = Scan::new(volumes, &lock(&self.kubernetes).scan_state, now);
-        for operation in status.volumes.iter().flat_map(|it| &it.operations) {
+        for operation in status
+            .volumes
+            .iter()
+            .flat_map(|volumes| &volumes.operations)
+        {
             scan.add_operation(&operation.namespace);
         }
         let warnings = match collections.read(&client.cache, &mut scan).await {

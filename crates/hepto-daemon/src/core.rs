@@ -198,7 +198,10 @@ impl Core {
         self.reachable = live.len();
         let members = self.peers.members();
         let is_live = |peer: &&Peer| live.contains(&peer.public_key);
-        self.live = members.filter(is_live).map(|it| it.name.clone()).collect();
+        self.live = members
+            .filter(is_live)
+            .map(|member| member.name.clone())
+            .collect();
         let served_reset_at = self.latest_served_reset();
         let cluster = self.ha.as_mut().map(|ha| {
             let members = self.peers.members().map(|peer| Member {
@@ -229,8 +232,8 @@ impl Core {
     /// Time of the latest cluster reset among the reachable, serving masters, or the epoch.
     fn latest_served_reset(&self) -> Timestamp {
         let mut masters = self.other_masters();
-        masters.retain(|it| it.is_live && it.datastore == Datastore::Serving);
-        let served_reset_at = masters.iter().map(|it| it.reset_at);
+        masters.retain(|master| master.is_live && master.datastore == Datastore::Serving);
+        let served_reset_at = masters.iter().map(|master| master.reset_at);
         served_reset_at.max().unwrap_or(Timestamp::EPOCH)
     }
 
@@ -273,7 +276,7 @@ impl Core {
         let others = self.other_masters();
         let serving = others
             .iter()
-            .filter(|it| it.is_live && it.datastore == Datastore::Serving);
+            .filter(|master| master.is_live && master.datastore == Datastore::Serving);
         serving.count() + 1 >= self.masters.iter().count()
     }
 
@@ -300,7 +303,7 @@ impl Core {
     /// Reachable masters that are etcd members but do not serve yet.
     pub fn joining(&self) -> BTreeSet<NodeName> {
         let mut masters = self.other_masters();
-        masters.retain(|it| it.is_live && it.datastore == Datastore::Member);
+        masters.retain(|master| master.is_live && master.datastore == Datastore::Member);
         masters.into_iter().map(|master| master.name).collect()
     }
 

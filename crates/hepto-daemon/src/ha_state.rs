@@ -42,7 +42,7 @@ impl HaMasters {
         let server = self.server.as_ref().filter(serves);
         let server = server.or_else(|| self.masters.iter().find(serves));
         // A master that was removed from the config serves until it has left etcd.
-        let server = server.or_else(|| members.iter().map(|it| it.name).find(serves));
+        let server = server.or_else(|| members.iter().map(|member| member.name).find(serves));
         self.server = server.cloned();
         if let Some(server) = &self.server {
             return Cluster::Serving(server.clone());

@@ -12,6 +12,7 @@ mod dns_lookups;
 pub mod egress;
 mod event_loop;
 mod failure;
+mod features;
 mod ha_state;
 mod homes;
 mod host;
@@ -47,6 +48,7 @@ pub mod uapi;
 mod watchdog;
 mod workload;
 
+pub use self::features::Features;
 pub use self::limits::hard_thresholds as eviction_thresholds;
 pub use self::pause::MARKER as PAUSE_MARKER;
 pub use self::workload::acquire_request;

@@ -53,8 +53,11 @@ pub fn start(format: LogFormat, config: Option<&Config>) -> anyhow::Result<()> {
         .ok()
         .filter(|level| !level.is_empty());
     let filter = filter(level.as_deref().unwrap_or("info"))?;
-    let journal = format == LogFormat::Auto && journal::is_standard_error();
-    let journal = journal.then(|| Journal::open(config).ok()).flatten();
+    let journal = if format == LogFormat::Auto && journal::is_standard_error() {
+        Journal::open(config).ok()
+    } else {
+        None
+    };
     let copy = journal.is_none().then(copy::CopyLayer::new);
     let layer = match (journal, format) {
         (Some(journal), _) => journal.boxed(),

@@ -98,7 +98,7 @@ mod tests {
             let taken = taken.into_values().map(|metrics| metrics.rtt);
             Some(
                 taken
-                    .map(|it| it.map_or(0, |it| it.as_millis()))
+                    .map(|rtt| rtt.map_or(0, |rtt| rtt.as_millis()))
                     .collect::<Vec<_>>(),
             )
         };

@@ -1,6 +1,9 @@
 //! Requests port mappings from the home's router, from inside the node's namespace: the mesh's
 //! port, and an ingress node's web ports. In NAT mode the requests are sent from the host's
 //! namespace, for the host's addresses.
+//!
+//! This is not a service: services read it from their view, its changes must reach the mesh at once,
+//! and its mappings must outlast k3s in a teardown. Commands also use it without a running node.
 
 pub(crate) mod web;
 
@@ -184,13 +187,13 @@ impl PortMapping {
         let problems = self.web_problems();
         for address in addresses
             .iter()
-            .filter(|it| !self.logged_web_addresses.contains(it))
+            .filter(|address| !self.logged_web_addresses.contains(address))
         {
             tracing::info!(%address, "the router has opened TCP ports 80 and 443 to this node");
         }
         for (_, problem) in problems
             .iter()
-            .filter(|it| !self.logged_web_problems.contains(it))
+            .filter(|problem| !self.logged_web_problems.contains(problem))
         {
             problem.log();
         }

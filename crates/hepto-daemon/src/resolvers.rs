@@ -202,7 +202,7 @@ fn host_addresses(config: &Config, host: &[Interface]) -> sandbox::HostAddresses
     });
     let (linkable_addresses, other_addresses): (Vec<_>, Vec<_>) = all.partition(is_linkable);
     let addresses =
-        |found: Vec<(&Interface, IpAddr)>| found.into_iter().map(|(_, it)| it).collect();
+        |found: Vec<(&Interface, IpAddr)>| found.into_iter().map(|(_, address)| address).collect();
     sandbox::HostAddresses {
         unreachable: addresses(other_addresses),
         linkable: match network.host_link {

@@ -62,7 +62,7 @@ impl Comparison<'_> {
     fn differences(&self, counts: impl Fn(&OtherMaster) -> bool) -> Option<String> {
         let others = self.others.iter().filter(|other| counts(other));
         let digests =
-            others.filter_map(|it| Some((it.name.as_str(), it.server_settings.as_ref()?)));
+            others.filter_map(|other| Some((other.name.as_str(), other.server_settings.as_ref()?)));
         differences(self.own, digests)
     }
 
@@ -96,7 +96,12 @@ impl Comparison<'_> {
         };
         let names = self.masters.iter().filter(|name| name.as_str() != own_name);
         names
-            .filter(|name| !self.others.iter().any(|it| it.name == **name && agrees(it)))
+            .filter(|name| {
+                !self
+                    .others
+                    .iter()
+                    .any(|other| other.name == **name && agrees(other))
+            })
             .map(ToString::to_string)
             .collect()
     }
@@ -136,8 +141,16 @@ pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), 
     let Some(k3s) = status.k3s else {
         return Ok(());
     };
-    let is_master = |name: &str| config.cluster.masters.iter().any(|it| it.as_str() == name);
-    let digests: BTreeMap<&str, SettingsDigest> = (k3s.server_settings.iter())
+    let is_master = |name: &str| {
+        config
+            .cluster
+            .masters
+            .iter()
+            .any(|master| master.as_str() == name)
+    };
+    let digests: BTreeMap<&str, SettingsDigest> = k3s
+        .server_settings
+        .iter()
         .filter(|(name, _)| is_master(name))
         .filter_map(|(name, hex)| Some((name.as_str(), SettingsDigest::from_hex(hex)?)))
         .collect();
@@ -184,7 +197,7 @@ mod tests {
     fn cluster_is_created_only_with_equal_settings() {
         let gate = |pluto| {
             let others = [(TRAEFIK, Empty, true), (pluto, Empty, true)];
-            on_mars(&others, |it| it.gate(Cluster::Absent))
+            on_mars(&others, |comparison| comparison.gate(Cluster::Absent))
         };
         assert_eq!(gate(TRAEFIK), Cluster::Absent);
         assert_eq!(gate(None), Cluster::Absent, "an earlier release");
@@ -198,8 +211,11 @@ mod tests {
     #[test]
     fn joining_depends_on_the_members_that_are_online() {
         let served = || Cluster::Serving("venus".parse().unwrap());
-        let joins =
-            |pluto| on_mars(&[(TRAEFIK, Serving, true), pluto], |it| it.gate(served())) == served();
+        let joins = |pluto| {
+            on_mars(&[(TRAEFIK, Serving, true), pluto], |comparison| {
+                comparison.gate(served())
+            }) == served()
+        };
         assert!(joins((TRAEFIK, Serving, true)));
         assert!(joins((DEFAULTS, Empty, true)));
         assert!(joins((DEFAULTS, Serving, false)));
@@ -209,7 +225,8 @@ mod tests {
 
     #[test]
     fn new_settings_wait_for_every_master() {
-        let pending = |others: &[Other]| on_mars(others, |it| it.pending("mars").join(" "));
+        let pending =
+            |others: &[Other]| on_mars(others, |comparison| comparison.pending("mars").join(" "));
         let venus = (TRAEFIK, Serving, true);
         assert_eq!(pending(&[]), "venus pluto", "no record is loaded yet");
         assert_eq!(pending(&[venus, (DEFAULTS, Serving, false)]), "pluto");
@@ -222,7 +239,7 @@ mod tests {
     fn status_names_master_and_flag() {
         let problem = |pluto, is_held| {
             let others = [(TRAEFIK, Serving, true), (pluto, Serving, true)];
-            on_mars(&others, |it| it.problem("mars", is_held))
+            on_mars(&others, |comparison| comparison.problem("mars", is_held))
         };
         let differences = "--disable on pluto";
         assert_eq!(problem(TRAEFIK, false), None);

@@ -7,29 +7,33 @@ pub(crate) mod lan_access;
 pub mod logs;
 mod public_addresses;
 mod rate_limits;
+mod sections;
 
-use std::any::Any;
 use std::time::Instant;
 
 use hepto_diagnostic::Diagnostic;
+use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh_io::driver::{Command, Mesh, Report};
-use hepto_service::{Context, MeshReport, Service, View};
+use hepto_service::{MeshReport, Service, View};
 use tokio::sync::oneshot;
 
 pub use self::config_saver::ConfigSaver;
 pub use self::ddns::Ddns;
 pub use self::ingress::Ingress;
-pub use self::lan_access::LanMonitor;
+pub use self::lan_access::{LanMonitor, PublicAddresses};
 pub use self::logs::Logs;
 pub use self::rate_limits::RateLimits;
-
-/// Adds the services of a node to the list. Those that it has added are stopped if it fails.
-pub type StartServices = fn(&Context, &mut Services) -> Result<(), Diagnostic>;
+pub use self::sections::Sections;
+use self::sections::{Registration, WithSection};
 
 /// The services, which are called and stopped in the order in which they were added.
 #[derive(Default)]
 pub struct Services {
     entries: Vec<Entry>,
+    /// A clone of that service. Its request on the control socket is older than service commands.
+    pub master_snapshots: Option<MasterSnapshots>,
+    /// What [`LanMonitor`] has found, for the firewall.
+    pub public_addresses: PublicAddresses,
     /// The number of ticks so far, which are a second apart.
     ticks: u64,
     /// One request to the mesh serves all services that wait for its report.
@@ -37,7 +41,7 @@ pub struct Services {
 }
 
 struct Entry {
-    service: Box<dyn Service>,
+    registration: Box<dyn Registration>,
     last_request: Option<ReportRequest>,
     awaits_report: bool,
 }
@@ -49,7 +53,7 @@ struct ReportRequest {
 
 impl Entry {
     fn needs_report(&self, online_count: usize) -> bool {
-        let Some(interval) = self.service.report_interval() else {
+        let Some(interval) = self.registration.service().report_interval() else {
             return false;
         };
         let is_outdated = |last: &ReportRequest| {
@@ -62,8 +66,13 @@ impl Entry {
 impl Services {
     /// Adds a service.
     pub fn add(&mut self, service: impl Service) {
+        self.add_with_section(service, |_, _| {});
+    }
+
+    /// Adds a service, and the function that fills in its section of `status`.
+    pub fn add_with_section<S: Service>(&mut self, service: S, fill: fn(&S, &mut Sections)) {
         self.entries.push(Entry {
-            service: Box::new(service),
+            registration: Box::new(WithSection { service, fill }),
             last_request: None,
             awaits_report: false,
         });
@@ -71,22 +80,30 @@ impl Services {
 
     /// Adds a service, unless this node does not run it.
     pub fn add_optional(&mut self, service: Option<impl Service>) {
-        service.into_iter().for_each(|service| self.add(service));
+        if let Some(service) = service {
+            self.add(service);
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &dyn Service> {
-        self.entries.iter().map(|entry| &*entry.service)
+        self.entries
+            .iter()
+            .map(|entry| entry.registration.service())
     }
 
-    /// Returns the service of this type, for its section of the status.
-    pub(crate) fn get<S: Service>(&self) -> Option<&S> {
-        self.iter()
-            .find_map(|service| (service as &dyn Any).downcast_ref())
+    pub(crate) fn sections(&self) -> Sections {
+        let mut sections = Sections::default();
+        for entry in &self.entries {
+            entry.registration.fill(&mut sections);
+        }
+        sections
     }
 
     pub(crate) fn named(&mut self, name: &str) -> Option<&mut dyn Service> {
-        let mut entries = self.entries.iter_mut();
-        Some(&mut *entries.find(|entry| entry.service.name() == name)?.service)
+        self.entries
+            .iter_mut()
+            .map(|entry| entry.registration.service_mut())
+            .find(|service| service.name() == name)
     }
 
     pub(crate) fn problems(&self, view: &View, mesh: &MeshReport) -> Vec<Diagnostic> {
@@ -102,16 +119,17 @@ impl Services {
             .as_mut()
             .and_then(|pending| pending.try_recv().ok());
         for entry in &mut self.entries {
+            let service = entry.registration.service_mut();
             if let Some(report) = &report
                 && std::mem::take(&mut entry.awaits_report)
             {
-                entry.service.on_report(view, &report.core);
+                service.on_report(view, &report.core);
             }
             if self
                 .ticks
-                .is_multiple_of(entry.service.interval().as_secs().max(1))
+                .is_multiple_of(service.interval().as_secs().max(1))
             {
-                entry.service.tick(view);
+                service.tick(view);
             }
         }
         self.ticks += 1;
@@ -139,7 +157,7 @@ impl Services {
 
     pub(crate) async fn stop(self) {
         for entry in self.entries {
-            entry.service.stop().await;
+            entry.registration.into_service().stop().await;
         }
     }
 }

@@ -104,9 +104,11 @@ fn open_ports(config: &Config) -> Vec<OpenPort> {
 
 /// The ports on which the node accepts visitors; none unless it is an ingress node.
 pub fn ingress_ports(config: &Config) -> Vec<OpenPort> {
-    let ports = INGRESS_PORTS.into_iter().filter(|_| config.ingress.enabled);
+    if !config.ingress.enabled {
+        return Vec::new();
+    }
     let proto = Proto::Tcp;
-    ports.map(|port| OpenPort { proto, port }).collect()
+    INGRESS_PORTS.map(|port| OpenPort { proto, port }).into()
 }
 
 /// The host's ports that are forwarded to a node in NAT mode.

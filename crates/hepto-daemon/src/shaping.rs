@@ -1,5 +1,8 @@
 //! Automatic shaping: passes counters and probe results to the controller of `hepto-shaper`, and
 //! its limits to the uplink and the tunnel.
+//!
+//! This is not a service. It probes several times per second, and awaits netlink requests with
+//! exclusive access to the network, while a service gets a read-only view at most once per second.
 
 mod accounting;
 
@@ -82,9 +85,11 @@ impl Shaping {
         let mut peers = Vec::new();
         for report in reports
             .iter()
-            .filter(|it| self.is_enabled && it.last_handshake.is_some())
+            .filter(|report| self.is_enabled && report.last_handshake.is_some())
         {
-            let endpoint = report.endpoint.filter(|it| !network.is_local(it.ip()));
+            let endpoint = report
+                .endpoint
+                .filter(|endpoint| !network.is_local(endpoint.ip()));
             peers.extend(endpoint.map(|endpoint| Peer {
                 key: report.public_key,
                 endpoint,
@@ -96,7 +101,7 @@ impl Shaping {
             for sample in tunnel
                 .probe_delay(key)
                 .into_iter()
-                .filter(|it| it.age < MAX_SAMPLE_AGE)
+                .filter(|sample| sample.age < MAX_SAMPLE_AGE)
             {
                 let sample = Sample {
                     sent: now.saturating_sub(sample.age),

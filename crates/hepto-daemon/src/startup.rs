@@ -21,13 +21,14 @@ use crate::cluster_status;
 use crate::control_socket::PendingRequest;
 use crate::event_loop::{EventLoop, Parts};
 use crate::failure::{exit_without_teardown, log_leftovers};
+use crate::features::Features;
 use crate::host::Host;
 use crate::missing_on_host::MissingOnHost;
 use crate::port_mapping::PortMapping;
 use crate::reload;
 use crate::resolvers::Resolvers;
 use crate::service_manager::{Process, ServiceManager, Signals, setup_error};
-use crate::services::{Services, StartServices};
+use crate::services::Services;
 use crate::settings::{self, OVERLAY_LINK};
 use crate::startup_inputs::Setup;
 use crate::successor::Successor;
@@ -88,18 +89,19 @@ pub async fn run(
     config: Config,
     successor: Successor,
     inherited: Inherited,
-    start_services: StartServices,
+    features: Features,
 ) -> anyhow::Result<()> {
     // From here on a signal causes a graceful shutdown, even during startup.
     let mut process = Process {
         signals: Signals::watch()?,
         manager: ServiceManager::new(inherited.guard)?,
     };
-    let state = State::acquire(&config, inherited.lock).inspect_err(|error| {
-        if process.manager.is_on_probation() {
-            probation::record_failure(&config.run_directory(), error);
-        }
-    })?;
+    let state =
+        State::acquire(&config, inherited.lock, features.prepare_storage).inspect_err(|error| {
+            if process.manager.is_on_probation() {
+                probation::record_failure(&config.run_directory(), error);
+            }
+        })?;
     crate::log::copy::open(state.run_directory());
     let has_earlier_run = earlier_run_exists(&config, &state);
     let mut components = Components::default();
@@ -108,7 +110,7 @@ pub async fn run(
             setup.rollback_reason = inherited.rollback_reason;
             let missing = MissingOnHost::new(config.text_path.clone(), inherited.missing);
             components
-                .run(&setup, missing, &mut process, start_services)
+                .run(&setup, missing, &mut process, features)
                 .await
         }
         Err(error) => Err(error),
@@ -159,7 +161,7 @@ impl Components {
         setup: &Setup<'_>,
         missing: MissingOnHost,
         process: &mut Process,
-        start_services: StartServices,
+        features: Features,
     ) -> Result<(), Diagnostic> {
         let Setup { config, state, .. } = *setup;
         let directory = state.run_directory();
@@ -203,7 +205,7 @@ impl Components {
             requests,
             runtime: &runtime,
         };
-        start_services(&context, &mut self.services)?;
+        (features.start_services)(&context, &mut self.services)?;
         let cluster_status = cluster_status::Service::start(&context, &control_sender);
         let parts = Parts {
             requests,
@@ -215,6 +217,7 @@ impl Components {
                 entry,
                 runtime.handle().clone(),
                 mesh.replacement(),
+                features.before_k3s,
             )),
             network,
             tunnel,

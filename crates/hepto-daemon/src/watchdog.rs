@@ -69,7 +69,9 @@ impl Watchdog {
         watch.ping_mesh(mesh);
         watch.checks += 1;
         // The counter of a failed thread stops. The first check registers every thread.
-        let alive = (failures.iter()).filter(|(_, has_failed)| !has_failed || watch.checks == 1);
+        let alive = failures
+            .iter()
+            .filter(|(_, has_failed)| !has_failed || watch.checks == 1);
         let others = alive.map(|&(thread, _)| (thread, watch.checks));
         let others = others.chain([(MESH_THREAD, watch.responses)]);
         let counters = tunnel.heartbeats().into_iter().chain(others);

@@ -89,6 +89,8 @@ pub struct Workload {
     node_directory: PathBuf,
     enter: Enter,
     runtime: Handle,
+    /// Called with the run directory once the sandbox exists.
+    before_k3s: fn(&Path),
 }
 
 impl Workload {
@@ -100,12 +102,16 @@ impl Workload {
         entry: Netns,
         runtime: Handle,
         replacement: Option<&OverlayKey>,
+        before_k3s: fn(&Path),
     ) -> Self {
         let now = Instant::now();
         let node_directory = config.node_directory();
         let persisted = PersistedState::read(&node_directory, sandbox::is_running(run_directory));
         let timeouts = Timeouts {
-            upgrade: (config.k3s.as_ref()).map_or(Duration::ZERO, |k3s| k3s.upgrade_timeout),
+            upgrade: config
+                .k3s
+                .as_ref()
+                .map_or(Duration::ZERO, |k3s| k3s.upgrade_timeout),
             ..Timeouts::default()
         };
         // The seed only has to differ between nodes.
@@ -145,6 +151,7 @@ impl Workload {
             node_directory,
             enter: Arc::new(move || entry.enter()),
             runtime,
+            before_k3s,
         };
         if config.k3s.is_none() {
             return workload;
@@ -247,8 +254,7 @@ impl Workload {
             Some(sandbox) => sandbox,
             None => Sandbox::start_or_adopt(&settings).await?,
         };
-        // Pods must not start on a volume that may have failed over while this node was off.
-        hepto_volume_io::enforce_fences(&self.run_directory);
+        (self.before_k3s)(&self.run_directory);
         let started = Supervisor::start(
             k3s_settings(
                 config,

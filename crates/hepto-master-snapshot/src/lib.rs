@@ -58,6 +58,8 @@ pub fn operator_key_path(config: &Path, cluster: &ClusterName) -> PathBuf {
 }
 
 /// The master snapshots of a running node.
+/// Clones share the producer and the receiver.
+#[derive(Clone)]
 pub struct MasterSnapshots {
     /// Creates and sends this master's snapshots.
     producer: Option<Worker>,
@@ -74,9 +76,10 @@ pub struct MasterSnapshots {
 }
 
 /// The producer's thread and its shared state.
+#[derive(Clone)]
 struct Worker {
     shared: Arc<Shared>,
-    thread: JoinHandle<()>,
+    thread: Arc<JoinHandle<()>>,
 }
 
 /// State shared between the producer and the main loop.
@@ -343,7 +346,10 @@ impl Worker {
         let builder = std::thread::Builder::new().name("hepto-snapshot".into());
         let thread = builder.spawn(run);
         let thread = thread.map_err(|error| diagnostic!(E_SNAPSHOT_THREAD::spawn, error))?;
-        Ok(Worker { shared, thread })
+        Ok(Worker {
+            shared,
+            thread: Arc::new(thread),
+        })
     }
 }
 

@@ -8,7 +8,6 @@ mod responder;
 mod runtime;
 mod view;
 
-use std::any::Any;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +44,7 @@ pub type Stopping = Pin<Box<dyn Future<Output = ()>>>;
 /// A feature of a running node. The methods run on the event loop, in the host's namespaces, and
 /// must not block.
 #[allow(unused_variables, reason = "the default methods do nothing")]
-pub trait Service: Any {
+pub trait Service: 'static {
     /// Identifies it in commands and in the log.
     fn name(&self) -> &'static str;
 
@@ -79,6 +78,10 @@ pub trait Service: Any {
     fn problems(&self, view: &View, mesh: &MeshReport) -> Vec<Diagnostic> {
         Vec::new()
     }
+
+    /// Takes all problems of the node, and removes those that one of its own problems explains.
+    #[allow(clippy::ptr_arg, reason = "implementations remove items")]
+    fn drop_consequences(&self, problems: &mut Vec<Diagnostic>) {}
 
     /// Whether one of its threads or jobs has panicked, so that the node must restart.
     fn has_failed(&self) -> bool {

@@ -9,7 +9,5 @@ mod launcher;
 mod service;
 mod worker;
 
-pub use self::service::{
-    VolumeOffer, Volumes, drop_errors_of_failed_disk, enforce_fences, expire_keys, inherit_volumes,
-};
+pub use self::service::{VolumeOffer, Volumes, enforce_fences, expire_keys, inherit_volumes};
 pub use self::worker::worker_main;

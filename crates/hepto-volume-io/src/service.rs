@@ -64,7 +64,6 @@ use self::shared::Shared;
 pub use self::inheritance::inherit_volumes;
 pub use self::key_change::expire_keys;
 pub use self::offer::VolumeOffer;
-pub use self::volume_disks::drop_errors_of_failed_disk;
 
 /// The time that a stopping node waits for its workers to be killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -181,6 +180,10 @@ impl hepto_service::Service for Volumes {
         let mut volumes = self.status().problems;
         volumes.retain(|problem| !disks.contains(problem));
         [disks, self.own_problems(), volumes].concat()
+    }
+
+    fn drop_consequences(&self, problems: &mut Vec<Diagnostic>) {
+        volume_disks::drop_errors_of_failed_disk(self.shared.settings.name.as_str(), problems);
     }
 
     fn has_failed(&self) -> bool {

@@ -6,21 +6,6 @@ use serde_json::Value;
 /// The kind of a claim.
 pub const CLAIM: &str = "PersistentVolumeClaim";
 
-/// The API groups of Kubernetes that have namespaced kinds. Custom resources may end in `k8s.io` too.
-pub const BUILT_IN_GROUPS: [&str; 11] = [
-    "",
-    "apps",
-    "autoscaling",
-    "batch",
-    "certificates.k8s.io",
-    "discovery.k8s.io",
-    "networking.k8s.io",
-    "policy",
-    "rbac.authorization.k8s.io",
-    "resource.k8s.io",
-    "scheduling.k8s.io",
-];
-
 /// Accessors for an object in JSON.
 pub trait Object {
     /// Returns the string at a JSON pointer, which is empty if it is missing.
@@ -44,7 +29,7 @@ pub trait Object {
 
     /// Returns its kind if Kubernetes defines that. A custom resource may be called `Service` too.
     fn built_in_kind(&self) -> &str {
-        if BUILT_IN_GROUPS.contains(&self.group()) {
+        if field::BUILT_IN_GROUPS.contains(&self.group()) {
             self.text("/kind")
         } else {
             ""

@@ -8,8 +8,8 @@ use clap::Args;
 use hepto_control::terminal::expect_root;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic, log};
 
+use crate::features::Features;
 use crate::log::{self, LogFormat};
-use crate::services::StartServices;
 use crate::startup::Inherited;
 use crate::successor::Successor;
 use crate::{kernel_version, reload_guard};
@@ -46,15 +46,17 @@ pub struct RunArgs {
 const BLOCKING_THREADS: usize = 4;
 
 /// Runs the node until it is stopped.
-pub fn run(args: RunArgs, start_services: StartServices) -> anyhow::Result<ExitCode> {
+pub fn run(args: RunArgs, features: Features) -> anyhow::Result<ExitCode> {
     let guard = args.guard.map(reload_guard::inherit).transpose()?;
     let log_format = args.log_format.name();
     let argv0 = std::env::args_os().next().map(PathBuf::from);
-    let successor = match argv0.filter(|_| args.rollback_reason.is_some()) {
+    let successor = match argv0 {
         // After a rollback, the installed file is no longer this binary.
-        Some(program) => Successor::of(program, &args.config, log_format),
+        Some(program) if args.rollback_reason.is_some() => {
+            Successor::of(program, &args.config, log_format)
+        }
         // Resolve the path now, while /proc still points to the installed file.
-        None => Successor::new(&args.config, log_format),
+        _ => Successor::new(&args.config, log_format),
     };
     expect_root(diagnostic!(E_RUN_ROOT))?;
     if let Some(release) = kernel_version::too_old() {
@@ -89,12 +91,7 @@ pub fn run(args: RunArgs, start_services: StartServices) -> anyhow::Result<ExitC
         rollback_reason: args.rollback_reason,
         missing,
     };
-    runtime.block_on(crate::startup::run(
-        config,
-        successor,
-        inherited,
-        start_services,
-    ))?;
+    runtime.block_on(crate::startup::run(config, successor, inherited, features))?;
     // Do not wait for DNS lookups that are still pending.
     runtime.shutdown_background();
     Ok(ExitCode::SUCCESS)

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use hepto_cluster_status::Scan;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::field::BUILT_IN_GROUPS;
 use hepto_kube::routes::{GATEWAYS, RouteKind};
 use hepto_kube::{Cache, Error};
-use hepto_volume::object::BUILT_IN_GROUPS;
 use tokio::time::{Instant, timeout};
 
 use super::OPTIONAL_READ_TIMEOUT;

@@ -29,16 +29,22 @@ pub fn members(config: &Config, mesh: &Report) -> Vec<Node> {
             ..Node::default()
         }
     };
-    let mut nodes = Vec::from_iter(mesh.members.iter().map(|member| Node {
-        state: if member.live {
-            NodeState::Online
-        } else {
-            NodeState::Offline
-        },
-        offline_s: (member.unreachable.as_ref()).map(|outage| outage.time.as_secs()),
-        ..node(&member.name)
-    }));
-    let index = (mesh.members).partition_point(|member| member.name < mesh.own.name);
+    let mut nodes: Vec<_> = mesh
+        .members
+        .iter()
+        .map(|member| Node {
+            state: if member.live {
+                NodeState::Online
+            } else {
+                NodeState::Offline
+            },
+            offline_s: member.unreachable.as_ref().map(|outage| outage.time.into()),
+            ..node(&member.name)
+        })
+        .collect();
+    let index = mesh
+        .members
+        .partition_point(|member| member.name < mesh.own.name);
     nodes.insert(index, node(&mesh.own.name));
     nodes
 }
@@ -60,7 +66,10 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
         }
     }
     let snapshot = status.master_snapshot.as_ref();
-    let problems = (status.problems.iter()).filter(|problem| !PEER_CODES.contains(&problem.code()));
+    let problems = status
+        .problems
+        .iter()
+        .filter(|problem| !PEER_CODES.contains(&problem.code()));
     let relay = |peer: &Member| Some((peer.name.to_string(), peer.relay.as_ref()?.to_string()));
     let backup = |volume: Volume| Some((volume.name, *volume.backups.get(&status.node)?));
     let mut operations = status
@@ -81,8 +90,16 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
             .into_iter()
             .filter_map(backup)
             .collect(),
-        last_pull_age_s: (status.volumes.as_ref()).and_then(|volumes| volumes.last_pull_age_s),
-        unreachable: Vec::from_iter(status.mesh.unreached.iter().map(|peer| peer.name.clone())),
+        last_pull_age_s: status
+            .volumes
+            .as_ref()
+            .and_then(|volumes| volumes.last_pull_age_s),
+        unreachable: status
+            .mesh
+            .unreached
+            .iter()
+            .map(|peer| peer.name.clone())
+            .collect(),
         relays: mesh.members.iter().filter_map(relay).collect(),
         problems: problems.map(redacted).collect(),
         omitted_problems: None,

@@ -13,8 +13,12 @@ const MAX_OWN: usize = 2;
 
 /// The addresses of this node and of directly connected members.
 pub fn join_addresses(report: &Report) -> Vec<SocketAddr> {
-    let addresses = |endpoints: &[Endpoint]| endpoints.iter().map(|it| it.address).collect();
-    let direct = (report.members.iter()).filter(|it| it.live && it.relay.is_none());
+    let addresses =
+        |endpoints: &[Endpoint]| endpoints.iter().map(|endpoint| endpoint.address).collect();
+    let direct = report
+        .members
+        .iter()
+        .filter(|member| member.live && member.relay.is_none());
     // Members with a port forward come first: the others may drop a new machine's packets.
     let is_forward = |endpoint: &Endpoint| endpoint.kind == EndpointKind::Configured;
     let (open, others): (Vec<_>, Vec<_>) =
@@ -24,7 +28,10 @@ pub fn join_addresses(report: &Report) -> Vec<SocketAddr> {
         // The address in use is known to work, at least from here.
         member.endpoint.into_iter().chain(advertised).collect()
     });
-    let anchors = report.anchors.iter().flat_map(|it| it.addresses.clone());
+    let anchors = report
+        .anchors
+        .iter()
+        .flat_map(|anchor| anchor.addresses.clone());
     let own: Vec<SocketAddr> = addresses(&report.own.endpoints);
     select(
         &own,
@@ -41,21 +48,31 @@ fn select(
     anchors: &[SocketAddr],
 ) -> Vec<SocketAddr> {
     let public = |ipv6: bool| {
-        let is_wanted = move |it: &&SocketAddr| it.is_ipv6() == ipv6 && is_public(it.ip());
+        let is_wanted =
+            move |address: &&SocketAddr| address.is_ipv6() == ipv6 && is_public(address.ip());
         let own = own.iter().filter(is_wanted).take(MAX_OWN);
-        let peers = peers.iter().filter_map(move |it| it.iter().find(is_wanted));
+        let peers = peers
+            .iter()
+            .filter_map(move |peer| peer.iter().find(is_wanted));
         own.chain(peers).take(MAX_PER_KIND).copied()
     };
     // A ULA is needed only by a node that has no other kind of address.
     let private = |addresses: &[SocketAddr]| {
         let ipv4 = addresses
             .iter()
-            .find(|it| it.is_ipv4() && !is_public(it.ip()));
-        let has_public = addresses.iter().any(|it| is_public(it.ip()));
-        ipv4.or(addresses.first().filter(|_| !has_public)).copied()
+            .find(|address| address.is_ipv4() && !is_public(address.ip()));
+        let has_public = addresses.iter().any(|address| is_public(address.ip()));
+        if has_public {
+            ipv4.copied()
+        } else {
+            ipv4.or(addresses.first()).copied()
+        }
     };
-    let is_anchor = |peer: &&Vec<SocketAddr>| peer.iter().any(|it| anchors.contains(it));
-    let of_anchors = peers.iter().filter(is_anchor).filter_map(|it| private(it));
+    let is_anchor = |peer: &&Vec<SocketAddr>| peer.iter().any(|address| anchors.contains(address));
+    let of_anchors = peers
+        .iter()
+        .filter(is_anchor)
+        .filter_map(|peer| private(peer));
     let private = private(own)
         .into_iter()
         .chain(of_anchors)

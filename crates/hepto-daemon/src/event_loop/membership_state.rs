@@ -19,12 +19,17 @@ impl EventLoop<'_> {
             is_operator: report.is_operator,
             operator: cluster.operator.as_ref().map(format_fingerprint),
             addresses: join_addresses(report),
-            enforcement: (report.members.iter())
-                .map(|it| (it.name.to_string(), it.enforcement))
+            enforcement: report
+                .members
+                .iter()
+                .map(|member| (member.name.to_string(), member.enforcement))
                 .collect(),
             is_revoked: report.is_revoked,
-            needs_key_file: (report.applicants.iter().filter(|it| it.needs_key_file))
-                .map(|it| it.name.to_string())
+            needs_key_file: report
+                .applicants
+                .iter()
+                .filter(|applicant| applicant.needs_key_file)
+                .map(|applicant| applicant.name.to_string())
                 .collect(),
         }
     }

@@ -43,24 +43,52 @@ pub(super) enum Job {
     SuppressedLogs,
 }
 
-/// Each job with its initial delay and its interval, in seconds. A job without an interval runs
-/// once. Jobs that are due together run in this order.
-const JOBS: [(Job, u64, Option<u64>); 14] = [
+/// When a job runs.
+struct Timing {
+    /// The time until its first run.
+    delay: Duration,
+    /// `None` if it runs only once.
+    interval: Option<Duration>,
+}
+
+impl Timing {
+    const fn every(interval: Duration) -> Timing {
+        Timing {
+            delay: Duration::ZERO,
+            interval: Some(interval),
+        }
+    }
+}
+
+/// Jobs that are due together run in this order.
+const JOBS: [(Job, Timing); 14] = [
     // First, because later jobs read which nodes are live.
-    (Job::Sessions, 0, Some(1)),
-    (Job::EndProbation, PROBATION_PERIOD.as_secs(), None),
-    (Job::ServerSettings, 0, Some(1)),
-    (Job::Maintenance, 0, Some(1)),
-    (Job::Kubernetes, 0, Some(1)),
-    (Job::Members, 0, Some(5)),
-    (Job::Limits, 0, Some(1)),
-    (Job::Cpu, 0, Some(30)),
-    (Job::Shaping, 0, Some(1)),
-    (Job::AddressConflicts, 0, Some(1)),
-    (Job::Services, 0, Some(1)),
-    (Job::LanFilter, 0, Some(1)),
-    (Job::History, 60, Some(60)),
-    (Job::SuppressedLogs, 0, Some(1)),
+    (Job::Sessions, Timing::every(TICK)),
+    (
+        Job::EndProbation,
+        Timing {
+            delay: PROBATION_PERIOD,
+            interval: None,
+        },
+    ),
+    (Job::ServerSettings, Timing::every(TICK)),
+    (Job::Maintenance, Timing::every(TICK)),
+    (Job::Kubernetes, Timing::every(TICK)),
+    (Job::Members, Timing::every(Duration::from_secs(5))),
+    (Job::Limits, Timing::every(TICK)),
+    (Job::Cpu, Timing::every(Duration::from_secs(30))),
+    (Job::Shaping, Timing::every(TICK)),
+    (Job::AddressConflicts, Timing::every(TICK)),
+    (Job::Services, Timing::every(TICK)),
+    (Job::LanFilter, Timing::every(TICK)),
+    (
+        Job::History,
+        Timing {
+            delay: Duration::from_secs(60),
+            interval: Some(Duration::from_secs(60)),
+        },
+    ),
+    (Job::SuppressedLogs, Timing::every(TICK)),
 ];
 
 /// Tracks when each job is due.
@@ -77,7 +105,7 @@ impl Schedule {
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Schedule {
             timer,
-            deadlines: JOBS.map(|(_, delay, _)| Some(start + Duration::from_secs(delay))),
+            deadlines: JOBS.map(|(_, timing)| Some(start + timing.delay)),
         }
     }
 
@@ -90,9 +118,9 @@ impl Schedule {
 
     fn take_due(&mut self, now: Instant) -> Vec<Job> {
         let mut due = Vec::new();
-        for ((job, _, interval), deadline) in JOBS.into_iter().zip(&mut self.deadlines) {
+        for ((job, timing), deadline) in JOBS.into_iter().zip(&mut self.deadlines) {
             if deadline.is_some_and(|at| at <= now) {
-                *deadline = interval.map(|seconds| now + Duration::from_secs(seconds));
+                *deadline = timing.interval.map(|interval| now + interval);
                 due.push(job);
             }
         }

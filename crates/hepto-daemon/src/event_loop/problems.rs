@@ -17,6 +17,7 @@ use hepto_tunnel::PeerReport;
 use super::EventLoop;
 use crate::path_probe::PathMtu;
 use crate::pause;
+use crate::services::Sections;
 
 /// Routers respond to a solicitation within half a second (RFC 4861 §6.2.6). Duplicate address
 /// detection runs both before and after that.
@@ -24,7 +25,12 @@ const ROUTER_ADVERTISEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl EventLoop<'_> {
     /// Returns all current problems. Those of the mesh come from `report`.
-    pub(super) fn problems(&self, report: &Report, uplink: &UplinkStatus) -> Vec<Diagnostic> {
+    pub(super) fn problems(
+        &self,
+        report: &Report,
+        uplink: &UplinkStatus,
+        sections: &Sections,
+    ) -> Vec<Diagnostic> {
         let config = self.setup.config;
         let members = &report.core.members;
         let mut problems: Vec<Diagnostic> = self.core.notices().map(Notice::diagnostic).collect();
@@ -49,7 +55,9 @@ impl EventLoop<'_> {
             && problems
                 .iter()
                 .all(|known| known.code() != Code::E_NET_HOST_LINK);
-        problems.extend(lacks_host_link.then(|| diagnostic!(E_NET_HOST_LINK::not_created)));
+        if lacks_host_link {
+            problems.push(diagnostic!(E_NET_HOST_LINK::not_created));
+        }
         let limits_error = self.parts.workload.limits_error();
         problems.extend(limits_error.map(hepto_sandbox::Error::diagnostic));
         problems.extend(self.http_server.problems());
@@ -58,7 +66,7 @@ impl EventLoop<'_> {
         }
         problems.extend(report.disk.clone());
         problems.extend(self.key_file.problem());
-        problems.extend(self.service_problems(report));
+        problems.extend(self.service_problems(report, sections));
         problems.extend(self.parts.cluster_status.problems());
         problems.extend(self.server_settings_problem());
         problems.extend(self.parts.workload.problems(config));
@@ -94,8 +102,10 @@ impl EventLoop<'_> {
         let reported: Vec<Code> = problems.iter().map(Diagnostic::code).collect();
         let missing = self.host.missing.problems().iter().cloned();
         problems.extend(missing.filter(|problem| !reported.contains(&problem.code())));
+        for service in self.services.iter() {
+            service.drop_consequences(&mut problems);
+        }
         let own_name = config.node.name.as_str();
-        hepto_volume_io::drop_errors_of_failed_disk(own_name, &mut problems);
         let for_node = |problem: Diagnostic| problem.for_node(own_name, &config.path);
         problems.into_iter().map(for_node).collect()
     }

@@ -3,7 +3,6 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hepto_control::{LifecycleRequest, LifecycleResponse, Rejection};
-use hepto_master_snapshot::MasterSnapshots;
 use hepto_master_snapshot::control::SnapshotRequest;
 use hepto_membership::requests::{MembershipRequest, MembershipResponse};
 use hepto_mesh_io::driver::{Command, Report};
@@ -30,12 +29,10 @@ impl EventLoop<'_> {
                 }
                 pending.respond(result.map(|()| Response::Lifecycle(LifecycleResponse::Resumed)));
             }
-            Request::Snapshot(SnapshotRequest::Snapshot) => {
-                match self.services.get::<MasterSnapshots>() {
-                    Some(snapshots) => snapshots.request(pending.responder),
-                    None => pending.respond(Ok(Response::unknown_service("snapshot"))),
-                }
-            }
+            Request::Snapshot(SnapshotRequest::Snapshot) => match &self.services.master_snapshots {
+                Some(snapshots) => snapshots.request(pending.responder),
+                None => pending.respond(Ok(Response::unknown_service("snapshot"))),
+            },
             Request::Status(StatusRequest::ClusterStatus) => {
                 self.parts.cluster_status.clone().respond(pending)
             }

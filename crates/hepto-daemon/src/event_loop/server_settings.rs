@@ -21,7 +21,7 @@ impl EventLoop<'_> {
         if self.parts.workload.holds_server_settings()
             && self
                 .comparison()
-                .is_some_and(|it| it.pending(name).is_empty())
+                .is_some_and(|comparison| comparison.pending(name).is_empty())
         {
             self.parts.workload.release_server_settings();
         }

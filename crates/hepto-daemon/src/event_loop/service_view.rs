@@ -3,14 +3,13 @@
 use hepto_config::Config;
 use hepto_control::{Rejection, ServiceMessage};
 use hepto_diagnostic::{Code, Diagnostic};
-use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh_io::driver::Report;
 use hepto_service::{Outcome, Peer, Responder, View};
-use hepto_volume_io::Volumes;
 
 use super::{EventLoop, Parts};
 use crate::control_socket::{PendingRequest, Response};
 use crate::core::Core;
+use crate::services::Sections;
 
 impl EventLoop<'_> {
     pub(super) fn tick_services(&mut self) {
@@ -18,15 +17,12 @@ impl EventLoop<'_> {
         self.services.tick(&view, self.parts.mesh);
     }
 
-    pub(super) fn service_problems(&self, report: &Report) -> Vec<Diagnostic> {
+    pub(super) fn service_problems(&self, report: &Report, sections: &Sections) -> Vec<Diagnostic> {
         let view = view(self.setup.config, &self.core, &self.parts);
         let mut problems = self.services.problems(&view, &report.core);
-        if let Some(warning) = self
-            .services
-            .get()
-            .and_then(MasterSnapshots::warning_for_volumes)
-            && let Some(status) = self.services.get().map(Volumes::status)
-            && !status.volumes.is_empty()
+        if sections.has_volumes()
+            && let Some(snapshots) = &self.services.master_snapshots
+            && let Some(warning) = snapshots.warning_for_volumes()
         {
             // The warning replaces this hint.
             problems.retain(|problem| problem.code() != Code::W_SNAPSHOT_RECIPIENT);

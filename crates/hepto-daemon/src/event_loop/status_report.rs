@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hepto_config::{Config, FirewallMode};
-use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh::core::{self, AnchorState, GossipState};
 use hepto_mesh_io::driver::Report;
 use hepto_net::{ShaperStats, Tuning, UplinkState};
@@ -15,13 +14,10 @@ use hepto_status::{
     MeshStatus, NatStatus, NetworkStatus, PeerStatus, PortStatus, RelayedStatus, Role,
     RotationStatus, SpanState, Status, UnreachableStatus, UplinkStatus,
 };
-use hepto_status::{StoreStatus, VolumesStatus};
 use hepto_tunnel::{Counters, Offload, PeerReport, RelayReport};
-use hepto_volume_io::Volumes;
 use ipnet::IpNet;
 
 use super::EventLoop;
-use crate::services::{Ddns, Ingress};
 
 impl EventLoop<'_> {
     /// Builds the full status from the mesh thread's `report` and the kernel's traffic counters.
@@ -34,7 +30,8 @@ impl EventLoop<'_> {
             ..k3s
         });
         let uplink = uplink_status(config, self.parent(), self.parts.network.uplink());
-        let problems = self.problems(report, &uplink);
+        let sections = self.services.sections();
+        let problems = self.problems(report, &uplink, &sections);
         let ready = uplink.state == LinkState::Up && k3s.as_ref().is_none_or(|k3s| k3s.ready);
         let is_blocked = uplink.state != LinkState::Up
             || workload.paused().is_some()
@@ -98,11 +95,11 @@ impl EventLoop<'_> {
             },
             k3s,
             limits: self.limits.status(config, shaped, self.shaping.status()),
-            master_snapshot: self.services.get().and_then(MasterSnapshots::report),
-            volumes: self.services.get().map(volumes_status),
+            master_snapshot: sections.master_snapshot,
+            volumes: sections.volumes,
             history: self.history.report(),
-            ddns: self.services.get().map(Ddns::status),
-            ingress: self.services.get().and_then(Ingress::status),
+            ddns: sections.ddns,
+            ingress: sections.ingress,
             page: self.http_server.page(),
             problems,
         }
@@ -179,7 +176,11 @@ impl EventLoop<'_> {
                 public_key: STANDARD.encode(member.public_key),
                 endpoint: peer.and_then(|peer| peer.endpoint),
                 relay: member.relay.as_ref().map(ToString::to_string),
-                endpoints: member.endpoints.iter().map(|it| it.address).collect(),
+                endpoints: member
+                    .endpoints
+                    .iter()
+                    .map(|endpoint| endpoint.address)
+                    .collect(),
                 handshake_age_s: peer
                     .and_then(|peer| peer.handshake_age)
                     .map(|age| age.into()),
@@ -205,11 +206,6 @@ impl EventLoop<'_> {
         };
         report.core.members.iter().map(status).collect()
     }
-}
-
-fn volumes_status(volumes: &Volumes) -> VolumesStatus {
-    let store = StoreStatus::of(&volumes.report());
-    VolumesStatus::new(&volumes.status(), store, hepto_volume::clock::now())
 }
 
 fn uplink_status(config: &Config, parent: &str, state: UplinkState) -> UplinkStatus {

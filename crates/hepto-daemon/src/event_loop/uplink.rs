@@ -12,7 +12,7 @@ use hepto_tunnel::Socket;
 
 use super::EventLoop;
 use crate::failure::exit_without_teardown;
-use crate::services::{LanMonitor, lan_access};
+use crate::services::lan_access;
 
 impl EventLoop<'_> {
     /// Reconciles the namespace with the desired state. A failure is logged and retried later.
@@ -34,10 +34,10 @@ impl EventLoop<'_> {
         let Some(filter) = self.parts.network.lan_filter_mut() else {
             return;
         };
-        let public = self.services.get().map(LanMonitor::public_addresses);
+        let public = self.services.public_addresses.borrow().clone();
         let directory = self.setup.state.run_directory();
         let resolv_conf = self.host.resolvers.text();
-        if lan_access::update(filter, directory, resolv_conf, public.unwrap_or_default()) {
+        if lan_access::update(filter, directory, resolv_conf, &public) {
             self.converge().await;
         }
     }
@@ -174,7 +174,10 @@ impl EventLoop<'_> {
         let nat = self.parts.network.nat();
         let no_address = nat.filter(|nat| nat.addresses.is_empty() && down.is_none());
         let no_address = no_address.map(|_| crate::settings::no_nat_address(name));
-        Vec::from_iter([name_problem, down, no_address].into_iter().flatten())
+        [name_problem, down, no_address]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 

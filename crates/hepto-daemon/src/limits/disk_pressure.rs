@@ -104,7 +104,8 @@ impl DiskMonitor {
                     self.volume_problems = volume_problems;
                     self.status = status;
                     let was_under_pressure = self.host_pressure.is_some();
-                    self.host_pressure = host.filter(|it| it.is_under_pressure(was_under_pressure));
+                    self.host_pressure =
+                        host.filter(|host| host.is_under_pressure(was_under_pressure));
                 }
                 Err(TryRecvError::Empty) => return,
                 // The thread could not be spawned. The next check tries again.
@@ -131,11 +132,14 @@ impl DiskMonitor {
                 Ok(DiskStatus::Limited(usage)) => Some(usage.free),
                 _ => None,
             };
+            let host = if watches_host_disk {
+                HostDisk::measure(&node_directory)
+            } else {
+                None
+            };
             let measurement = Measurement {
                 status,
-                host: watches_host_disk
-                    .then(|| HostDisk::measure(&node_directory))
-                    .flatten(),
+                host,
                 volume_problems: check_volume_storage(&run_directory, max_free),
             };
             // The monitor may have been dropped.

@@ -118,8 +118,9 @@ mod tests {
 
     #[test]
     fn image_gc_follows_a_lowered_limit() {
-        let scaled =
-            |limit, size| image_gc_arguments(limit * GIB, size * GIB).map(|it| it.join(" "));
+        let scaled = |limit, size| {
+            image_gc_arguments(limit * GIB, size * GIB).map(|arguments| arguments.join(" "))
+        };
         let expected = |high, low| {
             Some(format!(
                 "image-gc-high-threshold={high} image-gc-low-threshold={low}"

@@ -77,8 +77,12 @@ fn reserve(limits: &Limits, is_master: bool, machine: Machine) -> Vec<String> {
     let own_memory = k3s_memory(machine.memory.saturating_sub(memory), is_master);
     let own_pids = k3s_pids(machine.pids - pids);
     let mut system = vec![format!("memory={memory}")];
-    system.extend((cpu > 0).then(|| format!("cpu={cpu}m")));
-    system.extend((pids > 0).then(|| format!("pid={pids}")));
+    if cpu > 0 {
+        system.push(format!("cpu={cpu}m"));
+    }
+    if pids > 0 {
+        system.push(format!("pid={pids}"));
+    }
     vec![
         format!("system-reserved={}", system.join(",")),
         format!("kube-reserved=memory={own_memory},pid={own_pids}"),

@@ -64,9 +64,8 @@ fn still_relays(relay: Relay, anchors_before: Option<&[String]>, anchors: &[Stri
     match relay {
         Relay::Off => false,
         Relay::On | Relay::Limited(_) => true,
-        Relay::Auto => {
-            anchors_before.is_some_and(|before| before.iter().all(|it| anchors.contains(it)))
-        }
+        Relay::Auto => anchors_before
+            .is_some_and(|before| before.iter().all(|anchor| anchors.contains(anchor))),
     }
 }
 

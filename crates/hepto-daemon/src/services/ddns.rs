@@ -101,8 +101,11 @@ impl Ddns {
         let is_automatic = self.config.settings.families.is_none();
         self.is_behind_cgnat = is_automatic && public_addresses::is_behind_cgnat(own, mappings);
         let network = public_addresses::network(own, mappings, &self.mesh, self.is_behind_cgnat);
-        let modified =
-            (self.config.token_file.metadata()).map(|file| (file.mtime(), file.mtime_nsec()));
+        let modified = self
+            .config
+            .token_file
+            .metadata()
+            .map(|file| (file.mtime(), file.mtime_nsec()));
         let (seconds, nanoseconds) = modified.unwrap_or_default();
         let token_version = ((seconds << 30) | nanoseconds).cast_unsigned();
         let now = self.clock.now();
@@ -211,9 +214,10 @@ impl Service for Ddns {
 
 /// Resolves the name. Returns `None` if the result says nothing about the public record.
 fn lookup(name: &str, has_resolver: bool) -> Option<Record> {
-    let Some(addresses) = hepto_ddns::lookup(name).map(Vec::from_iter) else {
+    let Some(addresses) = hepto_ddns::lookup(name) else {
         return has_resolver.then(Record::default);
     };
+    let addresses: Vec<IpAddr> = addresses.into_iter().collect();
     // A private address comes from `/etc/hosts` or split-horizon DNS.
     let is_override = |address: &IpAddr| address.is_ipv4() && !is_public(*address);
     (!addresses.iter().any(is_override)).then(|| public_addresses::public(&addresses))

@@ -55,7 +55,7 @@ impl Ingress {
     }
 
     /// The section of `status`.
-    pub(crate) fn status(&self) -> Option<IngressStatus> {
+    pub fn status(&self) -> Option<IngressStatus> {
         self.service.status()
     }
 }
@@ -129,7 +129,12 @@ fn members(report: &core::Report) -> Vec<Member> {
     let own_home = home(&report.own.name);
     let member = |member: &core::Member| {
         let advertised = member.endpoints.iter().map(|endpoint| endpoint.address);
-        let endpoints = advertised.chain(member.endpoint.filter(|_| member.relay.is_none()));
+        let direct = if member.relay.is_none() {
+            member.endpoint
+        } else {
+            None
+        };
+        let endpoints = advertised.chain(direct);
         let addresses = endpoints.map(|endpoint| endpoint.ip().to_canonical());
         Member {
             name: member.name.clone(),

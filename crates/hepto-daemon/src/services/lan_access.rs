@@ -1,7 +1,9 @@
 //! Supplies the filter of `network.lan_access` with the resolvers and the router's public address.
 
+use std::cell::RefCell;
 use std::net::IpAddr;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 use hepto_base::StateFile;
@@ -14,16 +16,19 @@ use serde::{Deserialize, Serialize};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The home's public IPv4 addresses, which [`LanMonitor`] keeps current.
+pub type PublicAddresses = Rc<RefCell<Vec<IpAddr>>>;
+
 /// Tracks the home's public addresses, and reports a LAN that is open to pods by omission.
 pub struct LanMonitor {
     is_restricted: bool,
     hint: Option<Diagnostic>,
-    public_addresses: Vec<IpAddr>,
+    public_addresses: PublicAddresses,
 }
 
 impl LanMonitor {
     /// Creates the service.
-    pub fn new(config: &Config) -> Self {
+    pub fn new(config: &Config, public_addresses: PublicAddresses) -> Self {
         let access = &config.network.lan_access;
         let hint = match (access, config.network.firewall) {
             _ if config.k3s.is_none() => None,
@@ -36,12 +41,8 @@ impl LanMonitor {
         LanMonitor {
             is_restricted: matches!(access, LanAccess::Only(_)),
             hint,
-            public_addresses: Vec::new(),
+            public_addresses,
         }
-    }
-
-    pub(crate) fn public_addresses(&self) -> &[IpAddr] {
-        &self.public_addresses
     }
 }
 
@@ -61,7 +62,7 @@ impl Service for LanMonitor {
             .endpoints
             .iter()
             .map(|endpoint| endpoint.address.ip());
-        self.public_addresses = addresses
+        *self.public_addresses.borrow_mut() = addresses
             .filter(|address| address.is_ipv4() && is_public(*address))
             .collect();
     }

@@ -27,7 +27,10 @@ impl MeshView {
                 is_public(peer.into()) && public(own).ipv6.into_iter().all(is_other)
             }
         };
-        let direct = (report.members.iter()).filter(|peer| peer.live && peer.relay.is_none());
+        let direct = report
+            .members
+            .iter()
+            .filter(|peer| peer.live && peer.relay.is_none());
         let mut peers = direct.filter_map(|member| member.endpoint);
         MeshView {
             has_remote_peer: peers.any(|endpoint| is_remote(endpoint.ip().to_canonical())),
@@ -49,7 +52,10 @@ impl MeshView {
 /// Whether the uplink has no public IPv4 address, and it or the router is behind a provider's NAT.
 pub fn is_behind_cgnat(own: &[IpAddr], mappings: &[Outcome]) -> bool {
     // The shared address space (RFC 6598), and the range of DS-Lite and 464XLAT (RFC 7335).
-    let is_shared = |address: &IpAddr| matches!(address, IpAddr::V4(it) if matches!(it.octets(), [100, 64..=127, ..] | [192, 0, 0, 0..=7]));
+    let is_shared = |address: &IpAddr| match address {
+        IpAddr::V4(ipv4) => matches!(ipv4.octets(), [100, 64..=127, ..] | [192, 0, 0, 0..=7]),
+        IpAddr::V6(_) => false,
+    };
     // A router that is still connecting reports no external address.
     let is_double_nat = |mapping: &Outcome| {
         matches!(mapping.state, hepto_portmap::State::Mapped { external, .. }
@@ -76,7 +82,11 @@ pub fn network(
         .filter_map(|mapping| Some(mapping.endpoint()?.ip()));
     let reported: Vec<IpAddr> = mapped.chain(mesh.observed.iter().copied()).collect();
     Network {
-        ipv4: (public(own).ipv4.first().copied().map(Ipv4::Address))
+        ipv4: public(own)
+            .ipv4
+            .first()
+            .copied()
+            .map(Ipv4::Address)
             .or(is_behind_nat.then_some(Ipv4::Source)),
         ipv6: public(own).ipv6,
         reported: public(&reported).ipv4.into_iter().collect(),

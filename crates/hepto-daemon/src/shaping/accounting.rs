@@ -42,14 +42,14 @@ impl Accounting {
         let counters = |report: &PeerReport| [report.tx_bytes, report.rx_bytes];
         let current = reports
             .iter()
-            .map(|it| (it.public_key, counters(it)))
+            .map(|report| (report.public_key, counters(report)))
             .collect();
         let previous = std::mem::replace(&mut self.peers, current);
         let peer_bytes = |direction: usize, is_local: bool| -> u64 {
             let matching = reports.iter().filter(|report| {
                 report
                     .endpoint
-                    .is_some_and(|it| network.is_local(it.ip()) == is_local)
+                    .is_some_and(|endpoint| network.is_local(endpoint.ip()) == is_local)
             });
             let bytes = |report: &PeerReport| {
                 counters(report)[direction]

@@ -46,7 +46,9 @@ impl Workload {
             return step;
         }
         let supervisor = self.supervisor.as_ref();
-        if !supervisor.is_some_and(|it| it.has_unreported_transition(&self.lifecycle)) {
+        if !supervisor
+            .is_some_and(|supervisor| supervisor.has_unreported_transition(&self.lifecycle))
+        {
             let wakeup = self.wait().await;
             self.on_wakeup(wakeup);
             // Let the caller publish the new state before it creates the sandbox, which is slow.
@@ -120,9 +122,12 @@ impl Workload {
 
     /// Waits for any input of the lifecycle. Cancel-safe.
     async fn wait(&mut self) -> Wakeup {
-        let upgrade_deadline = self.lifecycle.upgrade_deadline();
         // An upgrade cannot time out while there is no sandbox to run it in.
-        let upgrade_deadline = upgrade_deadline.filter(|_| self.supervisor.is_some());
+        let upgrade_deadline = if self.supervisor.is_some() {
+            self.lifecycle.upgrade_deadline()
+        } else {
+            None
+        };
         tokio::select! {
             () = changed(&mut self.acquisition) => Wakeup::Prerequisites,
             () = self.disk.done() => Wakeup::Prerequisites,
@@ -139,7 +144,8 @@ impl Workload {
             Wakeup::Timeout => self.lifecycle.handle_timeout(Instant::now()),
             Wakeup::UpgradeDeadline => {
                 let supervisor = self.supervisor.as_ref();
-                let logged_error = supervisor.and_then(|it| it.startup_error(&self.lifecycle));
+                let logged_error =
+                    supervisor.and_then(|supervisor| supervisor.startup_error(&self.lifecycle));
                 self.lifecycle
                     .handle(Instant::now(), Event::UpgradeTimeout { logged_error });
             }

@@ -16,8 +16,11 @@ pub fn addresses(network: &Network) -> Vec<IpAddr> {
         let shared = hepto_net::shared_addresses(&network.interface).unwrap_or_default();
         let stable = shared
             .iter()
-            .filter(|it| it.net.addr().is_ipv4() || it.lifetime.is_none());
-        return select(&stable.map(|it| it.net.addr()).collect::<Vec<_>>(), true);
+            .filter(|address| address.net.addr().is_ipv4() || address.lifetime.is_none());
+        return select(
+            &stable.map(|address| address.net.addr()).collect::<Vec<_>>(),
+            true,
+        );
     }
     let configured: Vec<IpAddr> = network.addresses.iter().map(|net| net.addr()).collect();
     select(&configured, network.auto)
@@ -31,7 +34,8 @@ fn select(configured: &[IpAddr], is_dynamic: bool) -> Vec<IpAddr> {
         let all = configured
             .iter()
             .filter(move |address| address.is_ipv4() == v4);
-        let (public, private): (Vec<IpAddr>, Vec<IpAddr>) = all.partition(|it| is_public(it));
+        let (public, private): (Vec<IpAddr>, Vec<IpAddr>) =
+            all.partition(|address| is_public(address));
         match public.is_empty() && !is_dynamic {
             true => private,
             false => public,
@@ -61,7 +65,10 @@ mod tests {
     use super::*;
 
     fn selected(configured: &[&str], is_dynamic: bool) -> Vec<String> {
-        let configured = Vec::from_iter(configured.iter().map(|text| text.parse().unwrap()));
+        let configured: Vec<_> = configured
+            .iter()
+            .map(|text| text.parse().unwrap())
+            .collect();
         let selected = select(&configured, is_dynamic);
         selected.iter().map(ToString::to_string).collect()
     }

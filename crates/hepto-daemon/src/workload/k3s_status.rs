@@ -24,7 +24,10 @@ impl Workload {
     /// The k3s section of `status`; `None` without k3s.
     pub fn report(&self, config: &Config) -> Option<K3sStatus> {
         let (details, pid) = match &self.supervisor {
-            None => (Vec::from_iter(self.idle_reason(config)), None),
+            None => (
+                self.idle_reason(config).into_iter().collect::<Vec<_>>(),
+                None,
+            ),
             Some(supervisor) => {
                 let report = supervisor.report(&self.lifecycle);
                 let retry = report
@@ -38,7 +41,10 @@ impl Workload {
             Some(since) => since.elapsed().unwrap_or_default(),
             None => self.lifecycle.since().elapsed(),
         };
-        let observed = self.supervisor.as_ref().map(|it| it.observed().clone());
+        let observed = self
+            .supervisor
+            .as_ref()
+            .map(|supervisor| supervisor.observed().clone());
         let observed = observed.unwrap_or_default();
         Some(K3sStatus {
             state: self.state()?,
@@ -53,7 +59,10 @@ impl Workload {
             ca_certificate: observed.certificates.ca.map(CertificateStatus::from),
             datastore: observed.datastore.map(DatastoreStatus::from),
             server_settings: Default::default(),
-            zones: self.kube().map(|it| it.report().zones).unwrap_or_default(),
+            zones: self
+                .kube()
+                .map(|kube| kube.report().zones)
+                .unwrap_or_default(),
         })
     }
 
@@ -157,14 +166,14 @@ impl Workload {
             }
             None => None,
         };
-        let missing = self.lifecycle.missing_masters();
-        let missing =
-            missing.and_then(|(missing, since)| k3s::quorum_lost(missing, since.elapsed()));
-        let conversion = self.lifecycle.ha_conversion_blocker();
-        let conversion = conversion.and_then(|awaited| {
-            k3s::ha_conversion_pending(awaited, self.lifecycle.since().elapsed())
-        });
-        problems.extend([waiting, missing, conversion].into_iter().flatten());
+        problems.extend(waiting);
+        if let Some((missing, since)) = self.lifecycle.missing_masters() {
+            problems.extend(k3s::quorum_lost(missing, since.elapsed()));
+        }
+        if let Some(awaited) = self.lifecycle.ha_conversion_blocker() {
+            let waited = self.lifecycle.since().elapsed();
+            problems.extend(k3s::ha_conversion_pending(awaited, waited));
+        }
         problems
     }
 }

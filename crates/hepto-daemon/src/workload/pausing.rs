@@ -65,9 +65,10 @@ impl Workload {
     /// Starts the client that labels the Node as paused, once k3s and its pods have stopped. Call
     /// it periodically.
     pub fn publish_pause(&mut self, config: &Config, view: watch::Receiver<MeshView>) {
-        let (Some(since), State::Paused, None) =
-            (self.paused, self.lifecycle.state(), &self.pause_client)
-        else {
+        if self.lifecycle.state() != State::Paused || self.pause_client.is_some() {
+            return;
+        }
+        let Some(since) = self.paused else {
             return;
         };
         let node = config.node.name.to_string();
@@ -81,7 +82,10 @@ impl Workload {
 
     /// On a master, a hint for each other node that is paused.
     pub fn paused_peers(&self) -> Vec<Diagnostic> {
-        let paused = self.kube().into_iter().flat_map(|it| it.report().paused);
+        let paused = self
+            .kube()
+            .into_iter()
+            .flat_map(|kube| kube.report().paused);
         let hint = |(peer, since): (String, SystemTime)| {
             diagnostic!(W_NODE_PEER_PAUSED, peer, time = pause::format_time(since))
         };

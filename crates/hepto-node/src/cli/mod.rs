@@ -214,7 +214,7 @@ pub fn main() -> ExitCode {
 
 fn run_locally(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Run(args) => run::run(args, crate::services::start),
+        Command::Run(args) => run::run(args, crate::services::FEATURES),
         Command::Config(command) => config::run(command),
         Command::Keys(command) => keys::run(command),
         Command::K3s(command) => k3s::run(command),

@@ -43,6 +43,7 @@ fn key(settings: &Settings) -> String {
 mod tests {
     use std::fs;
 
+    use hepto_base::Timestamp;
     use hepto_ddns::{Action, Ipv4, Network, OwnName, Provider, Record};
 
     use super::*;
@@ -69,11 +70,20 @@ mod tests {
                 has_remote_peer: true,
                 ..Network::default()
             };
-            assert_eq!(name.poll(&network, &[], 1, 2000), Some((0, Action::Lookup)));
-            let record = Record::from_iter([address(1).into()]);
-            name.updaters[0].on_lookup(Some(record), 2000);
-            assert_eq!(name.is_current(2000), is_current, "{reported:?}");
-            assert_eq!(name.poll(&network, &[], 1, 2010).is_none(), is_current);
+            assert_eq!(
+                name.poll(&network, &[], 1, Timestamp(2000)),
+                Some((0, Action::Lookup))
+            );
+            let record = Record {
+                ipv4: vec![address(1)],
+                ipv6: Vec::new(),
+            };
+            name.updaters[0].on_lookup(Some(record), Timestamp(2000));
+            assert_eq!(name.is_current(Timestamp(2000)), is_current, "{reported:?}");
+            assert_eq!(
+                name.poll(&network, &[], 1, Timestamp(2010)).is_none(),
+                is_current
+            );
         }
     }
 
@@ -89,7 +99,7 @@ mod tests {
         store.resume_clock();
         save(&mut store, &settings("a.example"), vec![saved.clone()]);
         assert_eq!(restore("a.example"), saved);
-        assert!(open(directory.path()).resume_clock().now() >= 9_000_000_000);
+        assert!(open(directory.path()).resume_clock().now() >= Timestamp(9_000_000_000));
         assert_eq!(restore("b.example"), State::default());
         fs::write(directory.path().join(FILE), "{\"sett").unwrap();
         assert_eq!(restore("a.example"), State::default());

@@ -99,6 +99,7 @@ impl Departure {
 
 #[cfg(test)]
 mod tests {
+    use hepto_base::Seconds;
     use hepto_cluster_status::{Application, Inventory, Node, Volume};
 
     use super::*;
@@ -111,7 +112,7 @@ mod tests {
         };
         let summary = Summary {
             ingress_active: true,
-            backups: [("wiki/data".into(), 60)].into(),
+            backups: [("wiki/data".into(), Seconds(60))].into(),
             ..Summary::default()
         };
         let mut departure = Departure::default();

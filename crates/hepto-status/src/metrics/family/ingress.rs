@@ -64,7 +64,7 @@ pub(super) fn collect(status: Option<&IngressStatus>) -> Vec<Metric> {
             "hepto_ingress_certificate_expiry_timestamp_seconds",
             &["host"],
             "When the host's certificate expires; only on masters.",
-            by_host(|site| site.not_after.map(from_count)),
+            by_host(|site| site.not_after.map(|time| from_count(time.0))),
         ),
     ]
 }
