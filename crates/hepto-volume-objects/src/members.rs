@@ -98,7 +98,7 @@ impl Vertex<'_> {
 impl<'a> Graph<'a> {
     /// Follows the references between these objects.
     pub fn new(objects: impl Iterator<Item = &'a Value>) -> Graph<'a> {
-        let all: Vec<_> = objects.into_iter().collect();
+        let all: Vec<_> = objects.collect();
         let mut selectable = all.clone();
         selectable
             .retain(|object| object.built_in_kind() == CLAIM || pod_template(object).is_some());

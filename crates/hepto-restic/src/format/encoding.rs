@@ -157,15 +157,17 @@ pub(crate) fn read_file(
     let stored = storage
         .read(kind, id)
         .map_err(Error::storage("read", kind))?;
-    let plaintext = (content_id(&stored) == *id)
-        .then(|| cipher.decrypt(&stored))
-        .flatten()
-        .ok_or_else(|| {
-            Error::Damaged(format!(
-                "{}/{id} cannot be decrypted or does not match its name",
-                kind.dirname()
-            ))
-        })?;
+    let decrypted = if content_id(&stored) == *id {
+        cipher.decrypt(&stored)
+    } else {
+        None
+    };
+    let plaintext = decrypted.ok_or_else(|| {
+        Error::Damaged(format!(
+            "{}/{id} cannot be decrypted or does not match its name",
+            kind.dirname()
+        ))
+    })?;
     decode_file(
         plaintext,
         if kind == FileType::Index {

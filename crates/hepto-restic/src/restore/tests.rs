@@ -67,7 +67,7 @@ fn refusal(fixture: &Fixture, snapshot: crate::Id, path: Option<&str>) -> Restor
 
 /// Runs the current test again in a new mount namespace, and calls `test` there.
 fn in_mount_namespace(test: impl FnOnce()) {
-    const CHILD: &str = "HEPTO_TEST_IN_MOUNT_NAMESPACE";
+    const CHILD: &str = "HEPTO_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
         return test();
     }

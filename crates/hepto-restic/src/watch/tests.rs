@@ -1,4 +1,4 @@
-//! Change tracking on the real kernel. `HEPTO_WATCH_SEED` and `HEPTO_WATCH_ROUNDS` select other or longer sequences.
+//! Change tracking on the real kernel. The parameters `seed` and `rounds` select other or longer sequences.
 
 mod captures;
 
@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use hepto_tests::parameter;
 use tempfile::TempDir;
 
 use super::*;
@@ -18,10 +19,6 @@ const EXT4: &str = "truncate -s 64M image; mkfs.ext4 -q -b 4096 image; mount -o 
 const XFS: &str = "truncate -s 300M image; mkfs.xfs -q image; mount -o loop image disk";
 const BTRFS: &str = "truncate -s 300M image; mkfs.btrfs -q image; mount -o loop image disk";
 const TMPFS: &str = "mount -t tmpfs tmpfs disk";
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
 
 /// `writer.py`, with a file system of its own in another mount namespace.
 struct Pod {
@@ -40,7 +37,7 @@ impl Pod {
         let mut process = Command::new("unshare")
             .args(["--mount", "python3", "-c", include_str!("tests/writer.py")])
             .arg(&disk)
-            .arg(setting("HEPTO_WATCH_SEED", 1).to_string())
+            .arg(parameter("seed", 1_u64).to_string())
             .current_dir(&root)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -159,7 +156,7 @@ fn assert_each_change_is_reported(mut pod: Pod, operations: u64) {
 fn as_root_each_kind_of_change_is_reported() {
     let inode32 = XFS.replace("loop", "loop,inode32");
     for mount in [EXT4, XFS, &inode32, BTRFS] {
-        assert_each_change_is_reported(Pod::start(mount), 10 * setting("HEPTO_WATCH_ROUNDS", 10));
+        assert_each_change_is_reported(Pod::start(mount), 10 * parameter("rounds", 10_u64));
     }
 }
 

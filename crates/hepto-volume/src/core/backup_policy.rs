@@ -72,8 +72,8 @@ impl Parser<'_> {
     fn duration(&mut self, name: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
         let valid = format!("{}s .. 7d", range.start().as_secs());
         let parse = |text: &str| hepto_base::units::parse_duration(text).ok();
-        self.get(name, &valid, |other| {
-            parse(other).filter(|value| range.contains(value))
+        self.get(name, &valid, |text| {
+            parse(text).filter(|value| range.contains(value))
         })
     }
 }

@@ -224,3 +224,21 @@ fn last_intact_backup_does_not_expire() {
     history.prune();
     assert!(history.has(START));
 }
+
+#[test]
+fn retention_is_compared_and_timed_by_both_days_and_months() {
+    let retention = Retention::new(40, 2);
+    assert!(retention.covers(&retention));
+    assert!(!retention.covers(&Retention::new(41, 0)));
+    assert!(!retention.covers(&Retention::new(1, 3)));
+    assert_eq!(retention.period(), 62 * DAY);
+    assert_eq!(Retention::new(40, 1).period(), 40 * DAY);
+    assert!(retention.is_unset());
+    assert!(
+        !Retention {
+            revision: 1,
+            ..retention
+        }
+        .is_unset()
+    );
+}

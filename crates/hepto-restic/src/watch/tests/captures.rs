@@ -123,7 +123,7 @@ fn compare_methods(mount: &str) {
     let capture_tree = capturer(&pod);
     // With few files in each directory, the event of one rarely hides a missed change of another.
     pod.run("for a in $(seq 30); do mkdir -p disk/volume/$a/0; seq 15000 >disk/volume/$a/0/0; truncate -s $(getconf PAGESIZE) disk/volume/$a/0/0; done");
-    for round in 0..setting("HEPTO_WATCH_ROUNDS", 15) {
+    for round in 0..parameter("rounds", 15_u64) {
         pod.run("6");
         std::thread::sleep(2 * SETTLE_TIME);
         let mut tracked = Tracked {

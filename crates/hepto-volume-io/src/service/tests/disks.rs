@@ -178,7 +178,7 @@ fn as_root_swapped_disk_is_refused_until_it_is_accepted() {
         let mut pair = Pair::protected(cluster);
         shell(&pair.cluster, "mount -t tmpfs tmpfs usb");
         assert_refused(&mut pair);
-        let guide = include_str!("../../../../../docs/guide/backup-disk.md");
+        let guide = include_str!("../../../../../docs/host/storage.md");
         let accept = guide.lines().find(|line| line.starts_with("truncate"));
         shell(
             &pair.cluster,

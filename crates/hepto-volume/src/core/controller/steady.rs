@@ -1,5 +1,8 @@
 //! Reconciles an application in which no operation is in progress.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
 //! Single reconciliations, for what the simulation does not model.
 
+mod fencing;
 mod leases;
 mod new_keys;
 mod objects;
@@ -137,11 +138,11 @@ fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
         volumes: volumes.collect(),
         ..Record::default()
     };
-    let deliveries = record.assignments().map(|other| Delivery {
+    let deliveries = record.assignments().map(|assignment| Delivery {
         rank: None,
         source_password: None,
         exclusions: None,
-        assignment: other.clone(),
+        assignment: assignment.clone(),
         password: None,
         fork: None,
         recovery_key: None,

@@ -1,5 +1,8 @@
 //! The progress and the failures of jobs, and what a former primary keeps.
 
+mod deletion;
+mod fencing;
+
 use super::*;
 use crate::model::{BackupTask, Destination, TaskId, fixtures};
 
@@ -30,25 +33,43 @@ fn report(node: &Node) -> VolumeReport {
     node.report(at(0)).volumes.pop_first().unwrap().1
 }
 
-fn withdraw_task(node: &mut Node) {
+/// Returns a node in session 1. A primary has adopted its directory.
+fn assigned(name: &str, assignment: Assignment) -> Node {
+    let adopt = Job::Adopt(assignment.id());
+    let mut node = Node::new(name, Saved::default(), true, 1);
+    deliver(&mut node, assignment);
+    node.finished(&adopt, Ok(Outcome::Done), at(0));
+    node
+}
+
+/// Delivers the next revision of the node's only assignment.
+fn revise(node: &mut Node, change: impl FnOnce(&mut Assignment)) {
     let mut assignment = report(node).assignment;
-    assignment.backup = None;
-    assignment.version.revision = 1;
+    assignment.version.revision += 1;
+    change(&mut assignment);
     deliver(node, assignment);
+}
+
+/// Completes the node's only job, and returns it.
+fn finish(node: &mut Node, outcome: Outcome) -> Job {
+    let [job]: [Job; 1] = node.jobs(at(0)).try_into().expect("one job");
+    node.finished(&job, Ok(outcome), at(0));
+    job
+}
+
+fn withdraw_task(node: &mut Node) {
+    revise(node, |new| new.backup = None);
 }
 
 /// Returns a primary, and its backups to two nodes.
 fn backing_up() -> (Node, [Job; 2]) {
     let mut assignment = Assignment::new(fixtures::directory("sleepy"), "sleepy");
-    let id = assignment.id();
     assignment.backup = Some(BackupTask {
         id: TaskId(1),
         nodes: vec!["grumpy".into(), "happy".into()],
         kind: SnapshotKind::Regular,
     });
-    let mut node = Node::new("sleepy", Saved::default(), true, 1);
-    deliver(&mut node, assignment);
-    node.finished(&Job::Adopt(id), Ok(Outcome::Done), at(0));
+    let node = assigned("sleepy", assignment);
     let jobs = node.jobs(at(0)).try_into().unwrap();
     (node, jobs)
 }
@@ -90,11 +111,6 @@ fn permanent_failure_is_reported_at_once_and_outlives_its_task() {
 
 #[test]
 fn former_primary_keeps_what_its_final_backup_has_excluded_until_a_discard() {
-    let finish = |node: &mut Node, outcome| {
-        let [job]: [Job; 1] = node.jobs(at(0)).try_into().unwrap();
-        node.finished(&job, Ok(outcome), at(0));
-        job
-    };
     let media = Exclusions {
         patterns: vec!["media".into()],
         excludes_caches: false,

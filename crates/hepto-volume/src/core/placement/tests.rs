@@ -14,7 +14,7 @@ use crate::core::controller::Controller;
 use crate::core::node::{Node, Saved};
 use crate::keys::Keys;
 use crate::model::fixtures::at;
-use crate::model::{LocalState, Record, VolumeFacts, VolumeId};
+use crate::model::{Label, LocalState, Record, Repository, VolumeFacts, VolumeId};
 use crate::requests::SyncRequest;
 
 const MB: u64 = 1 << 20;
@@ -304,6 +304,48 @@ fn former_node_is_evicted_only_if_another_has_its_history() {
             assert_eq!(world.remaining_copies(blog).is_empty(), is_evicted);
         });
     }
+}
+
+#[test]
+fn former_node_is_not_evicted_while_anything_casts_doubt_on_its_successor() {
+    fn repository<'a>(fixture: &'a mut Fixture, node: &str) -> &'a mut Repository {
+        fixture
+            .facts("blog", node)
+            .repository
+            .get_or_insert_default()
+    }
+    fn name_backup(fixture: &mut Fixture, node: &str, name: &str) {
+        let label = Label {
+            operation: 1,
+            name: Some(name.into()),
+        };
+        repository(fixture, node)
+            .labels
+            .insert(String::new(), label);
+    }
+    let evicts = |change: fn(&mut Fixture)| {
+        let mut fixture = Fixture::with_second_home();
+        fixture.offer("happy", 400);
+        fixture.back_up("blog", "happy", 150);
+        name_backup(&mut fixture, "sleepy", "v1");
+        name_backup(&mut fixture, "happy", "v1");
+        fixture.offer("sleepy", 0);
+        change(&mut fixture);
+        fixture.poll("sleepy");
+        fixture.poll("happy");
+        fixture.with_blog(|world, blog| world.should_evict("sleepy", blog))
+    };
+    assert!(evicts(|_| {}));
+    let doubts: [fn(&mut Fixture); 7] = [
+        |fixture| name_backup(fixture, "happy", "v2"),
+        |fixture| repository(fixture, "happy").newest[0].is_consistent = false,
+        |fixture| fixture.facts("blog", "happy").is_damaged = true,
+        |fixture| fixture.facts("blog", "happy").is_full = true,
+        |fixture| fixture.facts.retain(|node, _| node != "happy"),
+        |fixture| fixture.cluster.nodes.get_mut("happy").unwrap().offer.space = 0,
+        |fixture| fixture.cluster.nodes.get_mut("sleepy").unwrap().offer.space = MB,
+    ];
+    assert_eq!(doubts.map(evicts), [false; 7]);
 }
 
 #[test]

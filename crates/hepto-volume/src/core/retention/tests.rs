@@ -147,7 +147,12 @@ fn node_cannot_shorten_the_retention() {
         months: 0,
         ..signed("blog", 12, 9)
     };
-    for reported in [altered, signed("shop", 0, 9), signed("blog", 0, 4)] {
+    for reported in [
+        altered,
+        signed("shop", 0, 9),
+        signed("blog", 0, 4),
+        signed("blog", 0, 5),
+    ] {
         let mut fixture = Fixture::new(DELETED, year.clone(), reported, None);
         assert_eq!(fixture.lifecycle_on(100), DELETED);
         assert_eq!(fixture.record().retention, year);
@@ -187,4 +192,19 @@ fn outdated_old_and_offline_nodes_do_not_count_as_applying_it() {
     assert_eq!(observe(&fixture), (NodeState::Unsupported, 1, 0));
     fixture.controller.peers.0.clear();
     assert_eq!(observe(&fixture), (NodeState::Unknown, 0, 0));
+}
+
+#[test]
+fn only_the_current_key_can_shorten_the_retention() {
+    let replaced = Keys::new("new".to_owned().into()).with_former("key");
+    for (keys, reported, expected) in [(&keys(), 1, 1), (&replaced, 1, 12), (&replaced, 24, 24)] {
+        let fixture = Fixture::new(
+            DELETED,
+            signed("blog", 12, 5),
+            signed("blog", reported, 6),
+            None,
+        );
+        let adopted = newest(fixture.world().peers, keys, "blog", fixture.record());
+        assert_eq!(adopted.months, expected);
+    }
 }
