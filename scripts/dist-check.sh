@@ -266,7 +266,7 @@ apt_life() {
     curl --silent --fail --retry 5 --retry-connrefused --output "$root/hepto-node.gpg" $url/hepto-node.gpg
 
     step "apt: the guide's commands install the package"
-    inside sh -ec "$(sed -n "/^install -D/,/^apt install/{s|https://example.org/apt|$url|;s/^apt install/& -y/;p}" docs/guide/upgrade.md)"
+    inside sh -ec "$(sed -n "/^install -D/,/^apt install/{s|https://example.org/apt|$url|;s/^apt install/& -y/;p}" docs/cluster/upgrade.md)"
     [ "$(status)" = "installed ${next%.1}" ] || fail "$step: dpkg reports $(status)"
 
     ! grep -E 'GET [^ ]*/\.?/' "$view/requests" || fail "$step: not every web server resolves that path"

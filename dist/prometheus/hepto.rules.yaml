@@ -133,7 +133,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "a CA of the cluster expires within 90 days"
-          description: "The cluster stops working then. Rotate the CAs: docs/guide/administer.md."
+          description: "The cluster stops working then. Rotate the CAs: docs/cluster/maintenance.md."
       - alert: HeptoDatastoreNearlyFull
         expr: hepto_k3s_datastore_bytes / hepto_k3s_datastore_quota_bytes > 0.9
         for: 1h

@@ -16,7 +16,7 @@ use super::{hepto, text};
 
 /// Returns the only code block of a guide that contains `marker`.
 fn recipe(guide: &str, marker: &str) -> String {
-    let page = read(&root().join("docs/guide").join(guide));
+    let page = read(&root().join("docs").join(guide));
     let blocks = page.split("```").skip(1).step_by(2);
     let found: Vec<&str> = blocks.filter(|block| block.contains(marker)).collect();
     assert_eq!(found.len(), 1, "{guide}: blocks with {marker:?}");
@@ -92,49 +92,36 @@ impl Machine {
 }
 
 #[test]
-fn failed_restore_starts_no_master_and_moves_no_volume() {
+fn failed_restore_starts_no_master_and_keeps_the_key() {
     for (guide, marker) in [
-        ("move-the-master.md", "--unproved"),
-        ("move-the-master.md", "operator.key --force"),
+        ("recover/lost-node.md", "master restore"),
+        ("backups/restore.md", "master restore"),
     ] {
         let machine = Machine::new();
         machine.program("hepto-node", "exit 1");
         machine.write("systemctl.log", "");
-        machine.write("srv/grumpy/disk.img", "current");
-        machine.write("srv/grumpy.before-20260101T000000Z/disk.img", "stale");
         machine.fails(&recipe(guide, marker));
-        assert_eq!(machine.read("srv/grumpy/disk.img"), "current", "{guide}");
         assert_eq!(machine.read("systemctl.log").replace("stop\n", ""), "");
         assert!(machine.path("operator.key").exists(), "for the retry");
     }
 }
 
 #[test]
-fn rollback_to_a_snapshot_keeps_the_current_volumes() {
-    let restore = "mv srv/grumpy srv/grumpy.before-20270101T000000Z; mkdir -p srv/grumpy/rancher";
-    for guide in ["move-the-master.md", "deplacer-le-master.fr.md"] {
-        for volume in [
-            "disk.img",
-            "rancher/storage/pvc-1_blog_data/post",
-            "volumes/state.json",
-            "backups/id/config",
-        ] {
-            let machine = Machine::new();
-            machine.program("hepto-node", restore);
-            let current = format!("srv/grumpy/{volume}");
-            machine.write(&current, "current");
-            let stale = format!("srv/grumpy.before-20260101T000000Z/{volume}");
-            machine.write(&stale, "stale");
-            machine.succeeds(&recipe(guide, "operator.key --force"));
-            assert_eq!(machine.read(&current), "current", "{guide}");
-            assert_eq!(machine.read("systemctl.log"), "stop\nstart\n");
-        }
+fn failed_dump_keeps_the_previous_dump() {
+    for program in ["pg_dump", "mariadb-dump"] {
+        let dump = recipe("apps/import-and-export.md", program);
+        let machine = Machine::new();
+        machine.program("hepto-node", "echo complete");
+        machine.succeeds(&dump);
+        machine.program("hepto-node", "echo partial; exit 1");
+        machine.fails(&dump);
+        assert_eq!(machine.read("dump.sql"), "complete\n");
     }
 }
 
 #[test]
 fn unreadable_snapshot_keeps_the_existing_config() {
-    let extract = recipe("move-the-master.md", "tar xzO");
+    let extract = recipe("recover/lost-node.md", "tar xzO");
     let machine = Machine::new();
     machine.write("etc/hepto/grumpy.toml", "edited");
     machine.write("grumpy.age", "not a snapshot");
@@ -151,13 +138,13 @@ fn default_config_does_not_replace_an_edited_one() {
     let machine = Machine::new();
     machine.program("hepto-node", "echo default");
     machine.write("etc/hepto/grumpy.toml", "edited");
-    machine.fails(&recipe("manual-setup.md", "config default"));
+    machine.fails(&recipe("cluster/manual-setup.md", "config default"));
     assert_eq!(machine.read("etc/hepto/grumpy.toml"), "edited");
 }
 
 #[test]
 fn failed_export_keeps_the_previous_export() {
-    let export = recipe("from-podman.md", "kinds=");
+    let export = recipe("cluster/from-podman.md", "kinds=");
     let machine = Machine::new();
     let objects = r#"{"items":[{"kind":"Namespace","metadata":{"name":"blog"}}]}"#;
     machine.program("kubectl", &format!("echo '{objects}'"));
@@ -169,7 +156,7 @@ fn failed_export_keeps_the_previous_export() {
 
 #[test]
 fn failed_volume_copy_fails_the_migration() {
-    let copy = recipe("from-podman.md", "cp -a");
+    let copy = recipe("cluster/from-podman.md", "cp -a");
     let machine = Machine::new();
     machine.write("srv/grumpy.podman/storage/pvc-1_blog_data/post", "hello");
     machine.write("srv/grumpy/rancher/storage/pvc-2_blog_data/post", "");
@@ -183,11 +170,34 @@ fn data_of_a_running_pod_is_neither_moved_nor_deleted() {
     let machine = Machine::new();
     machine.program("podman", "exit 125");
     machine.write("srv/grumpy/data", "");
-    machine.fails(&recipe("from-podman.md", "podman pod stop"));
+    machine.fails(&recipe("cluster/from-podman.md", "podman pod stop"));
     assert!(machine.path("srv/grumpy/data").exists());
     machine.write("srv/grumpy.podman/data", "");
-    machine.fails(&recipe("from-podman.md", "podman pod rm"));
+    machine.fails(&recipe("cluster/from-podman.md", "podman pod rm"));
     assert!(machine.path("srv/grumpy.podman/data").exists());
+}
+
+#[test]
+fn node_restarts_only_after_its_backups_are_copied_with_their_marker() {
+    let copy = recipe("host/storage.md", "cp -a").replace("/mnt/usb/hepto", "usb");
+    let machine = Machine::new();
+    machine.fails(&copy);
+    assert_eq!(machine.read("systemctl.log"), "stop\n");
+    machine.write("srv/grumpy/backups/.hepto-store", "marker");
+    machine.succeeds(&copy);
+    assert_eq!(machine.read("usb/.hepto-store"), "marker");
+    assert_eq!(machine.read("systemctl.log"), "stop\nstop\nstart\n");
+}
+
+#[test]
+fn volume_image_is_mounted_only_after_the_node_stops() {
+    let mount = recipe("host/storage.md", "mount -o loop");
+    let machine = Machine::new();
+    machine.write("srv/grumpy/rancher/storage/volumes.img", "");
+    machine.program("mount", "echo mounted");
+    assert_eq!(machine.succeeds(&mount), "mounted\n");
+    machine.program("systemctl", "exit 1");
+    assert!(machine.run(&mount).stdout.is_empty());
 }
 
 /// The shell truncates the target of `>` before the command runs, so a command that fails leaves an
@@ -196,7 +206,14 @@ fn data_of_a_running_pod_is_neither_moved_nor_deleted() {
 fn no_recipe_redirects_into_a_file_that_may_exist() {
     let mut checked = 0;
     let mut unsafe_lines = Vec::new();
-    for page in files(&root().join("docs/guide"), "md") {
+    let docs = root().join("docs");
+    let folders = [
+        "start", "host", "cluster", "apps", "backups", "recover", "fr",
+    ];
+    for page in folders
+        .iter()
+        .flat_map(|folder| files(&docs.join(folder), "md"))
+    {
         let page_text = read(&page);
         // Blocks that name a language are not shell commands.
         let blocks = page_text.split("```").skip(1).step_by(2);

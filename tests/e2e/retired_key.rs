@@ -112,18 +112,13 @@ fn commands<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
 #[test]
 fn ansible_guide_keeps_the_new_key_from_the_stolen_node() {
     isolated(|| {
-        let english = commands(
-            include_str!("../../docs/guide/ansible.md"),
-            "## Rotate the overlay key",
+        let commands = commands(
+            include_str!("../../docs/cluster/manual-setup.md"),
+            "### Rotate the overlay key with Ansible",
         );
-        let french = commands(
-            include_str!("../../docs/guide/ansible.fr.md"),
-            "## Renouveler la clé d'overlay",
-        );
-        assert_eq!(english, french);
         let lab = new_lab();
         let nodes = start(&lab, &["grumpy", "sleepy", "happy"]);
-        for command in english {
+        for command in commands {
             let args: Vec<&str> = command.split(' ').collect();
             match command {
                 "node list" => assert_eq!(nodes[0].run(&args).code, 0),

@@ -33,7 +33,7 @@ Later.
 
 ### Features
 
-See the [guide](docs/guide/upgrade.md#k3s), [above](#features) and [k3s](https://k3s.io).
+See the [guide](docs/cluster/upgrade.md#k3s), [above](#features) and [k3s](https://k3s.io).
 
 ## 1.2.2
 
@@ -133,7 +133,7 @@ class ReleaseTest(RepositoryTest):
         self.assertEqual(
             (self.root / "target/other/RELEASE-NOTES.md").read_text(),
             "# hepto-node 1.2.3 (2030-01-02)\n\n## Features\n\n"
-            "See the guide (`docs/guide/upgrade.md`), above and [k3s](https://k3s.io).\n",
+            "See the guide (`docs/cluster/upgrade.md`), above and [k3s](https://k3s.io).\n",
         )
 
     def test_refuses_modified_file(self) -> None:

@@ -11,7 +11,7 @@ const MAX_COMMANDS: usize = 16;
 const DATA_DIR: &str = "/usr/share/hepto-node/";
 
 fn page(name: &str) -> String {
-    read(&root().join("docs/guide").join(name))
+    read(&root().join("docs/start").join(name))
 }
 
 /// Returns the commands in all code blocks but the sample output. Each part of a pipeline or list

@@ -166,7 +166,7 @@ def enable_notifications(lab: Lab) -> None:
 
 
 def replace_agent(lab: Lab, lost_agents: list[str], replacement: Node) -> None:
-    """See docs/guide/a-home-is-lost.md."""
+    """See docs/recover/lost-node.md."""
     for name in lost_agents:
         retry(partial(lambda name: lab.master().run(f"node revoke {name} --yes"), name))
     join(lab, replacement)
@@ -181,7 +181,7 @@ def back_up_identity(node: Node) -> None:
 
 
 def replace_master_disk(lab: Lab, node: Node) -> None:
-    """See docs/guide/several-masters.md."""
+    """See docs/cluster/masters.md."""
     other = retry(lab.master)
     node.machine.run(f"tar -xf {node.name}.tar -C {node.machine.directory}")
     start(node)

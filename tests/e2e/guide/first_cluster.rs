@@ -1,138 +1,37 @@
-//! Runs every code block of the first-cluster tutorial in order, then the guides to revoking a
-//! stolen node and to uninstalling.
+//! Follows the guides through the life of one cluster, from joining to uninstalling.
 
-use hepto_tests::{Inventory, TIMEOUT, directory, isolated_for, minutes, until};
+use hepto_lab::Namespaces;
+use hepto_tests::{
+    Inventory, TIMEOUT, assert_contains, assert_lacks, directory, isolated_for, minutes, until,
+};
 
 use super::host::{Host, internet};
 use super::k3s_mirror;
-use super::page::{FIRST_CLUSTER, STOLEN, UNINSTALL, blocks};
-
-/// Splits a table row at whitespace.
-fn words(line: &str) -> Vec<&str> {
-    line.split_whitespace().collect()
-}
+use super::page::{
+    ACCESS, COMPROMISE, INSTALL, JOIN, LEAVE, LIMITS, MANUAL_SETUP, MASTERS, MONITORING, NETWORK,
+    UPGRADE,
+};
 
 #[test]
-fn first_cluster_stolen_node_and_uninstall_guides_work() {
-    isolated_for(minutes(5), || {
-        // `how_to` covers the manual setup.
-        let [
-            dist,
-            install,
-            create,
-            summary,
-            invite,
-            endpoints,
-            status,
-            status_output,
-            peers,
-            peers_output,
-            ping,
-            k3s,
-            restart,
-            get_nodes,
-            snapshot_key,
-        ] = blocks(FIRST_CLUSTER);
+fn guides_work_from_joining_to_uninstalling() {
+    isolated_for(minutes(8), || {
         let internet = internet();
         let hosts = [("grumpy", 1), ("sleepy", 2), ("happy", 3)]
             .map(|(name, number)| Host::new(name, number, &internet));
         let [grumpy, sleepy, happy] = &hosts;
         let before = Inventory::of(&happy.machine);
 
-        // Steps 1 and 2: install the package (tested by `make dist-check`), create the first node.
-        assert_eq!(dist, "make dist\n");
-        for host in &hosts {
-            host.install(&install);
-            host.simulate_systemd();
-        }
-        grumpy.open_port();
-        sleepy.open_port();
-        let output = grumpy.run_interactive(&create);
-        for line in summary.lines() {
-            assert!(output.contains(line), "{line}\n{output}");
-        }
+        create_and_join(&hosts);
+        check_mesh(&hosts);
+        enable_k3s(&hosts, &internet);
+        pause_and_resume(happy);
+        opt_in_and_out_of_upgrades(happy);
+        grant_and_remove_access(grumpy);
+        promote_and_demote(&hosts);
+        revoke_stolen_node(&hosts);
+        uninstall(happy);
+        move_master(grumpy, sleepy);
 
-        // Steps 3 and 4: invite and join the other nodes, and open the port.
-        for host in [sleepy, happy] {
-            let invite = invite.replace("sleepy", host.name);
-            let join = grumpy.run(&format!("{} 2>/dev/null", invite.trim()));
-            assert!(join.starts_with("hepto-node join "), "{join}");
-            let output = host.run_interactive(&join);
-            assert!(output.contains(" nodes reachable"), "{output}");
-        }
-        let forwarded = grumpy.run("cat /etc/hepto/grumpy.toml") + &endpoints;
-        grumpy.write("/etc/hepto/grumpy.toml", &forwarded);
-        grumpy.run("hepto-node reload --wait");
-
-        // Step 5: check the cluster.
-        check_output(
-            &hosts,
-            [&status, &status_output, &peers, &peers_output, &ping],
-        );
-
-        // Step 6: enable k3s, on the master first.
-        let k3s = k3s_mirror::publish(&internet, &k3s);
-        for host in &hosts {
-            let path = format!("/etc/hepto/{}.toml", host.name);
-            let config = host.run(&format!("cat {path}"));
-            host.write(&path, &config.replace("[k3s]\nenabled = false\n", &k3s));
-            // The `systemctl` mock cannot give the sandbox a systemd scope.
-            host.run("rmdir /run/systemd/system");
-            host.run(&restart);
-            let log = directory().join(format!("{}.log", host.name));
-            let wait = "hepto-node wait --for k3s --timeout 120s";
-            host.run(&format!("{wait} || {{ cat {}; false; }}", log.display()));
-            host.simulate_systemd();
-        }
-        let nodes = grumpy.run(&get_nodes);
-        assert!(hosts.iter().all(|it| nodes.contains(it.name)), "{nodes}");
-
-        assert!(
-            grumpy
-                .run_in_home_dir(&snapshot_key)
-                .starts_with("recipient = \"age1")
-        );
-
-        // A node is stolen: revoke it and rotate the overlay key on the others.
-        let [revoke, list, rotate, reload, _snapshots] = blocks(STOLEN);
-        let wait_until_reachable = || {
-            for host in [grumpy, sleepy] {
-                until(2 * TIMEOUT, "2 of 2 nodes reachable", || {
-                    // The node is briefly unresponsive while it reloads.
-                    host.run("hepto-node status || true")
-                        .contains("2 of 2 nodes reachable")
-                });
-            }
-        };
-        grumpy.run(&format!("{} --yes", revoke.trim()));
-        wait_until_reachable();
-        assert!(grumpy.run(&list).contains("revoked"));
-        grumpy.run(&format!("{} --yes", rotate.trim()));
-        for host in [grumpy, sleepy] {
-            until(TIMEOUT, "all nodes have the new overlay key", || {
-                let status = host.run("hepto-node status");
-                status.contains("all nodes have the new overlay key")
-            });
-        }
-        sleepy.run(&reload);
-        wait_until_reachable();
-        happy.run("! hepto-node exec --net -- ping -c 1 -W 2 grumpy");
-
-        // The stolen host is recovered and uninstalled: a dry run, then confirmation on a terminal.
-        let [steps, _forget, variants, _manual, _program] = blocks(UNINSTALL);
-        let line = |block: &str, number: usize| {
-            let line = block.lines().nth(number).expect("a command");
-            line.split(" #").next().unwrap_or(line).to_owned()
-        };
-        assert!(
-            happy
-                .run(&line(&variants, 0))
-                .contains("/etc/hepto/happy.toml")
-        );
-        happy.run("test -e /etc/hepto/happy.toml");
-        let remove = line(&steps, 1);
-        happy.run(&format!("echo happy | script -qec '{remove}' /dev/null"));
-        happy.run("! test -e /etc/hepto/happy.toml; ! test -e /srv/happy");
         grumpy.run("hepto-node stop");
         sleepy.run("hepto-node stop");
         let leftovers = Inventory::of(&happy.machine).added_since(&before);
@@ -140,37 +39,187 @@ fn first_cluster_stolen_node_and_uninstall_guides_work() {
     });
 }
 
-/// Step 5: checks that the commands' output matches the guide, except for times and amounts.
-fn check_output(hosts: &[Host; 3], [status, status_output, peers, peers_output, ping]: [&str; 5]) {
-    let grumpy = &hosts[0];
-    until(2 * TIMEOUT, "3 of 3 nodes reachable", || {
-        hosts
-            .iter()
-            .all(|host| host.run(status).contains("3 of 3 nodes reachable"))
+fn wait_for_status(host: &Host, expected: &str) {
+    until(2 * TIMEOUT, expected, || {
+        // The node is briefly unresponsive while it reloads.
+        host.run("hepto-node status || true").contains(expected)
     });
+}
+
+fn wait_for_k3s(host: &Host) {
+    let log = directory().join(format!("{}.log", host.name));
+    let wait = "hepto-node wait --for k3s --timeout 120s";
+    host.run(&format!("{wait} || {{ cat {}; false; }}", log.display()));
+}
+
+fn create_and_join(hosts: &[Host; 3]) {
+    let [grumpy, sleepy, happy] = hosts;
+    let [install] = INSTALL.section("Install the package");
+    for host in hosts {
+        host.install(&install);
+        host.simulate_systemd();
+    }
+    grumpy.open_port();
+    sleepy.open_port();
+    grumpy.run_interactive("hepto-node create acides --name grumpy --no-k3s");
+
+    let [invite] = JOIN.section("Invite a node");
+    let [join, summary] = JOIN.section("Join the cluster");
+    for host in [sleepy, happy] {
+        let invite = invite.replace("sleepy", host.name);
+        let printed = grumpy.run(&format!("{} 2>/dev/null", invite.trim()));
+        let token = printed.strip_prefix("hepto-node join ").expect(&printed);
+        let output = host.run_interactive(&join.replace("TOKEN", token.trim()));
+        assert_contains(&output, &[" nodes reachable"]);
+        let summary = summary
+            .replace("sleepy", host.name)
+            .replace(&sleepy.address(), &host.address());
+        for line in summary.lines() {
+            assert_contains(&output, &[line]);
+        }
+    }
+    let [endpoints, _preflight] = NETWORK.section("Open the UDP port");
+    grumpy.edit_config(&endpoints);
+    grumpy.run("hepto-node reload --wait");
+}
+
+/// Splits a status into lines of words, without what depends on the time, the kernel or the router.
+fn comparable_status(status: &str) -> Vec<Vec<&str>> {
+    let mut lines: Vec<Vec<&str>> = status
+        .lines()
+        .filter(|line| !line.contains(" the router "))
+        .map(|line| line.split_whitespace().collect())
+        .collect();
+    lines[0].truncate("grumpy (master) of acides: ready, up".split(' ').count());
+    lines[1].retain(|word| !["ipvlan", "macvlan"].contains(word));
+    lines
+}
+
+fn check_mesh(hosts: &[Host; 3]) {
+    let [status, sample, peers_and_ping] = MANUAL_SETUP.section("Check the mesh");
+    let grumpy = &hosts[0];
+    for host in hosts {
+        wait_for_status(host, "3 of 3 nodes reachable");
+    }
     let mut output = String::new();
     until(2 * TIMEOUT, "status reports no problem", || {
-        output = grumpy.run(status);
+        output = grumpy.run(&status);
         !output.contains("problem")
     });
-    // Ignore lines that depend on the router.
-    let is_compared = |line: &&str| !line.contains(" the router ");
-    let [mut expected, mut actual]: [Vec<_>; 2] =
-        [status_output, &output].map(|text| text.lines().filter(is_compared).map(words).collect());
-    for lines in [&mut expected, &mut actual] {
-        lines[0].truncate(words("grumpy (master) of acides: ready, up").len());
-        lines[1].retain(|word| !["ipvlan", "macvlan"].contains(word));
-    }
-    assert_eq!(expected, actual, "{output}");
+    assert_eq!(
+        comparable_status(&sample),
+        comparable_status(&output),
+        "{output}"
+    );
+    assert_contains(
+        grumpy.run(&peers_and_ping),
+        &["SESSION", "sleepy  up", " 3 received"],
+    );
+    let [cluster_status] = MONITORING.section("See the whole cluster");
+    assert_contains(grumpy.run(&cluster_status), &["3 of 3 nodes online"]);
+}
 
-    let output = grumpy.run(peers);
-    let columns = |text: &str| words(text.lines().next().expect("table header")).join(" ");
-    assert_eq!(columns(peers_output), columns(&output), "{output}");
-    for (expected, actual) in peers_output.lines().zip(output.lines()).skip(1) {
-        // Name and session; addresses of both families.
-        assert_eq!(words(expected)[..2], words(actual)[..2], "{output}");
-        let addresses = |line| words(line).split_off(words(line).len() - 2).join(" ");
-        assert_eq!(addresses(expected), addresses(actual), "{output}");
+fn enable_k3s(hosts: &[Host; 3], internet: &Namespaces) {
+    let [k3s, restart] = MANUAL_SETUP.section("Enable k3s");
+    let k3s = k3s_mirror::publish(internet, &k3s);
+    for host in hosts {
+        let path = format!("/etc/hepto/{}.toml", host.name);
+        let config = host.run(&format!("cat {path}"));
+        host.write(&path, &config.replace("[k3s]\nenabled = false\n", &k3s));
+        // The `systemctl` mock cannot give the sandbox a systemd scope.
+        host.run("rmdir /run/systemd/system");
+        host.run(&restart);
+        wait_for_k3s(host);
     }
-    assert!(grumpy.run(ping).contains(" 3 received"));
+    assert_contains(
+        hosts[0].run("hepto-node kubectl get nodes"),
+        &["grumpy", "sleepy", "happy"],
+    );
+}
+
+fn pause_and_resume(host: &Host) {
+    let [pause, resume] = LIMITS.section("Pause the node");
+    host.run(&pause);
+    wait_for_status(host, "paused");
+    host.run(&resume);
+    wait_for_k3s(host);
+}
+
+/// `tests/k3s/rollout.rs` covers the upgrade itself.
+fn opt_in_and_out_of_upgrades(host: &Host) {
+    let [opt_in, _upgrade] = UPGRADE.section("k3s");
+    let [opt_out] = UPGRADE.section("Downgrade k3s");
+    let read_config = format!("cat /etc/hepto/{}.toml", host.name);
+    host.run(&opt_in);
+    assert_contains(host.run(&read_config), &["cluster_upgrades = true"]);
+    host.run(&opt_out);
+    assert_lacks(host.run(&read_config), &["cluster_upgrades = true"]);
+    wait_for_k3s(host);
+}
+
+/// `tests/cluster/admin.rs` covers the laptop's side.
+fn grant_and_remove_access(master: &Host) {
+    let [add, _connect, _remote] = ACCESS.section("Full access");
+    let [list_and_remove] = ACCESS.section("Renew or remove access");
+    master.run_in_home_dir(&add);
+    master.run_in_home_dir("test -s alice/acides-1.conf; test -s alice/acides.yaml");
+    assert_contains(master.run(&list_and_remove), &["alice"]);
+    assert_lacks(master.run("hepto-node admin list"), &["alice"]);
+}
+
+fn promote_and_demote([grumpy, sleepy, happy]: &[Host; 3]) {
+    let [accept, promote] = MASTERS.section("Set up three masters");
+    let [demote] = MASTERS.section("Remove a master");
+    for host in [sleepy, happy] {
+        host.run_confirmed(&accept);
+    }
+    for (command, role) in [(promote, "master"), (demote, "agent")] {
+        grumpy.run_confirmed(&command);
+        for host in [sleepy, happy] {
+            wait_for_status(host, &format!("({role}) of acides: ready"));
+        }
+    }
+    happy.run("ls -d /srv/happy/rancher/server-until-*");
+}
+
+fn revoke_stolen_node([grumpy, sleepy, happy]: &[Host; 3]) {
+    let [revoke, list] = COMPROMISE.section("Stolen agent");
+    let [rotate] = COMPROMISE.section("Rotate the overlay key");
+    let wait_on_both = |expected: &str| {
+        wait_for_status(grumpy, expected);
+        wait_for_status(sleepy, expected);
+    };
+    grumpy.run_confirmed(&revoke);
+    wait_on_both("2 of 2 nodes reachable");
+    assert_contains(grumpy.run(&list), &["revoked"]);
+    grumpy.run_confirmed(&rotate);
+    wait_on_both("all nodes have the new overlay key");
+    sleepy.run("hepto-node reload --wait");
+    wait_on_both("2 of 2 nodes reachable");
+    happy.run("! hepto-node exec --net -- ping -c 1 -W 2 grumpy");
+}
+
+/// Does a dry run, then confirms on a terminal.
+fn uninstall(happy: &Host) {
+    let [remove, _forget] = LEAVE.section("Remove the node");
+    let remove = remove.trim();
+    happy.simulate_systemd();
+    assert_contains(
+        happy.run(&format!("{remove} --dry-run")),
+        &["/etc/hepto/happy.toml"],
+    );
+    happy.run("test -e /etc/hepto/happy.toml");
+    happy.run(&format!("echo happy | script -qec '{remove}' /dev/null"));
+    happy.run("test ! -e /etc/hepto/happy.toml; test ! -e /srv/happy");
+}
+
+fn move_master(grumpy: &Host, sleepy: &Host) {
+    let [command] = MASTERS.section("Move the master");
+    wait_for_k3s(grumpy);
+    wait_for_k3s(sleepy);
+    sleepy.run_confirmed("hepto-node master accept");
+    assert_contains(
+        grumpy.run_confirmed(&command),
+        &["sleepy has replaced grumpy"],
+    );
 }

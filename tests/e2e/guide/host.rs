@@ -332,6 +332,27 @@ impl Host {
         );
     }
 
+    /// Merges a guide's TOML block, which has one section, into this host's config.
+    pub fn edit_config(&self, block: &str) {
+        let path = format!("/etc/hepto/{}.toml", self.name);
+        let (header, settings) = block.split_once('\n').expect("a section header");
+        for line in settings.lines() {
+            let (key, _) = line.split_once(" = ").expect("a setting");
+            self.run(&format!("sed -i '/^{key} = /d' {path}"));
+        }
+        let config = self.run(&format!("cat {path}"));
+        let edited = match config.split_once(&format!("{header}\n")) {
+            Some((before, after)) => format!("{before}{block}{after}"),
+            None => format!("{config}{block}"),
+        };
+        self.write(&path, &edited);
+    }
+
+    /// Runs a block whose last command prompts, and returns that command's stderr with the stdout.
+    pub fn run_confirmed(&self, block: &str) -> String {
+        self.run(&format!("{} --yes 2>&1", block.trim()))
+    }
+
     /// Adapts the guide's config to this host. On agents, `agent` replaces the cluster key line.
     pub fn render_config(&self, config: &str, agent: &str) -> String {
         let mut text = self.adapt(config);

@@ -1,4 +1,4 @@
-//! The how-to guides: adding a node, replacing a router, running two nodes on one host, and
+//! The guides that need no k3s: manual setup, changes of the network, two nodes on one host, and
 //! migrating from hepto on Podman.
 
 use hepto_tests::{
@@ -7,11 +7,11 @@ use hepto_tests::{
 
 use super::host::{Host, internet};
 use super::page::{
-    ADD_A_NODE, FIRST_CLUSTER, FROM_PODMAN, MANUAL_SETUP, REPLACE_ROUTER, SEVERAL_NODES, SYSTEMD,
-    blocks,
+    ACCESS, FROM_PODMAN, INSTALL, JOIN, LEAVE, LIMITS, MAINTENANCE, MANUAL_SETUP, MONITORING,
+    NETWORK, SYSTEMD, TRUST, blocks,
 };
 
-/// Code blocks shared by these tests: the tutorial's installation step and the manual setup guide.
+/// The code blocks that install a node and set it up manually.
 struct SetupBlocks {
     install: String,
     keys: String,
@@ -20,24 +20,14 @@ struct SetupBlocks {
     default: String,
     config: String,
     agent_line: String,
-    check: String,
-    preflight: String,
     start: String,
 }
 
 fn setup_blocks() -> SetupBlocks {
-    let [_dist, install, ..]: [String; 15] = blocks(FIRST_CLUSTER);
-    let [
-        keys,
-        send,
-        install_keys,
-        default,
-        config,
-        agent_line,
-        check,
-        preflight,
-        start,
-    ] = blocks(MANUAL_SETUP);
+    let [install] = INSTALL.section("Install the package");
+    let [keys, send, install_keys] = MANUAL_SETUP.section("Generate the keys");
+    let [default, config, agent_line] = MANUAL_SETUP.section("Write the config");
+    let [start] = MANUAL_SETUP.section("Start the nodes");
     SetupBlocks {
         install,
         keys,
@@ -46,8 +36,6 @@ fn setup_blocks() -> SetupBlocks {
         default,
         config,
         agent_line,
-        check,
-        preflight,
         start,
     }
 }
@@ -68,8 +56,8 @@ fn stop(hosts: &[&Host]) {
 }
 
 #[test]
-fn add_node_and_replace_router_guides_work() {
-    isolated_for(minutes(3), || {
+fn manual_setup_and_network_guides_work() {
+    isolated_for(minutes(5), || {
         let internet = internet();
         let [mut grumpy, sleepy, bashful] = [("grumpy", 1), ("sleepy", 2), ("bashful", 3)]
             .map(|(name, number)| Host::new(name, number, &internet));
@@ -84,33 +72,19 @@ fn add_node_and_replace_router_guides_work() {
             host.run(&setup.default);
             host.write_config(&setup.config, &setup.agent_line);
             host.open_port();
-            assert!(host.run(&setup.check).contains("is a valid config"));
-        }
-        grumpy.run(&setup.preflight);
-        for host in [&grumpy, &sleepy] {
-            host.run(&setup.start);
+            assert_contains(host.run(&setup.start), &["is a valid config"]);
             host.wait_until_up();
         }
         wait_until_reachable(&[&grumpy, &sleepy], 2);
 
-        // The administrator's steps come first. Pausing, moving, draining and renaming need a node
-        // with k3s and are covered in tests/k3s.
-        let [
-            install,
-            show_page,
-            page,
-            limits,
-            _pause,
-            _move_storage,
-            _adopt,
-            _rename,
-            _invite,
-        ] = blocks(ADD_A_NODE);
+        let [_status, show_page] = JOIN.section("Check the node");
+        let [page] = MONITORING.section("Set up Prometheus");
+        let [limits] = LIMITS.section("Set limits");
         let derive = setup.keys.lines().last().expect("derive-agent");
         grumpy.run(&format!(
             "mv /etc/hepto/acides.agent.key /srv/before; {derive}; cmp /etc/hepto/acides.agent.key /srv/before"
         ));
-        bashful.install(&install);
+        bashful.install(&setup.install);
         bashful.receive_keys(&grumpy, &setup.send);
         let config = bashful.render_config(&setup.config, &setup.agent_line);
         bashful.run_in_home_dir(&setup.install_keys);
@@ -118,7 +92,6 @@ fn add_node_and_replace_router_guides_work() {
             "/etc/hepto/bashful.toml",
             &format!("{config}{page}{limits}"),
         );
-        bashful.run(&setup.preflight);
         bashful.run(&setup.start);
         bashful.wait_until_up();
         wait_until_reachable(&[&grumpy, &sleepy, &bashful], 3);
@@ -129,7 +102,12 @@ fn add_node_and_replace_router_guides_work() {
             ensure(output.contains("http://192.168."), output)
         });
 
-        let [apply] = blocks(REPLACE_ROUTER);
+        inspect_network(&grumpy);
+        open_the_lan_and_host_link(&sleepy);
+        switch_to_nat_mode(&bashful);
+        wait_until_reachable(&[&grumpy, &sleepy, &bashful], 3);
+
+        let [apply, _restart_coredns] = NETWORK.section("New router, ISP or home");
         grumpy.replace_router(9, &internet);
         grumpy.run(
             "sed -i 's/2001:db8:1::10\\/64/2001:db8:9::10\\/64/; s/192\\.168\\.1\\./192.168.9./g' /etc/hepto/grumpy.toml",
@@ -143,8 +121,61 @@ fn add_node_and_replace_router_guides_work() {
                     .contains("[2001:db8:9::10]:51820")
             });
         }
-        stop(&[&grumpy, &sleepy, &bashful]);
+
+        stop(&[&bashful]);
+        let [_remove, forget] = LEAVE.section("Remove the node");
+        grumpy.run_confirmed(&forget.replace("happy", "bashful"));
+        wait_until_reachable(&[&grumpy, &sleepy], 2);
+        require_operator_key(&grumpy);
+        change_anchors(&sleepy);
+        stop(&[&grumpy, &sleepy]);
     });
+}
+
+fn inspect_network(host: &Host) {
+    let [_endpoints, preflight] = NETWORK.section("Open the UDP port");
+    let [mtu] = NETWORK.section("Change the MTU");
+    let [counters] = LIMITS.section("Monthly traffic");
+    assert_contains(host.run(&preflight), &["anchor.reach-v6"]);
+    assert_contains(host.run(&mtu), &["network.mtu is 1400"]);
+    assert_contains(host.run(&counters), &["RX", "TX"]);
+}
+
+fn open_the_lan_and_host_link(host: &Host) {
+    let [lan_access] = TRUST.section("Keep pods off your LAN");
+    let [host_link, reload_and_ping] = NETWORK.section("Host link");
+    host.edit_config(&lan_access);
+    host.edit_config(&host_link);
+    host.run(&reload_and_ping);
+    let rules = host.run("hepto-node exec --net -- nft list table inet hepto");
+    assert_contains(rules, &["192.168.1.20"]);
+}
+
+fn switch_to_nat_mode(host: &Host) {
+    let [mode, restart] = NETWORK.section("NAT mode");
+    host.run(&format!(
+        "sed -i '/^addresses/d; /^gateways/d' /etc/hepto/{}.toml",
+        host.name
+    ));
+    host.edit_config(&mode);
+    host.run(&restart);
+    host.wait_until_up();
+}
+
+fn require_operator_key(master: &Host) {
+    let [fingerprint, confirm] = ACCESS.section("Require the operator key");
+    master.run_in_home_dir("hepto-node keys generate operator --out operator.key");
+    let setting = master.run_in_home_dir(&fingerprint);
+    master.edit_config(&format!("[cluster]\n{setting}"));
+    master.run("hepto-node reload --wait");
+    master.run_in_home_dir(confirm.strip_prefix("ssh root@grumpy ").expect(&confirm));
+}
+
+fn change_anchors(host: &Host) {
+    let [anchors] = MAINTENANCE.section("Anchors");
+    host.edit_config(&anchors);
+    let status = host.run("hepto-node reload --wait; hepto-node status");
+    assert_contains(status, &["203.0.113.5:51820"]);
 }
 
 #[test]
@@ -153,7 +184,7 @@ fn several_nodes_guide_works() {
         let internet = internet();
         let host = Host::new("grumpy", 1, &internet);
         let setup = setup_blocks();
-        let [_status, manual_install, _disk, _log] = blocks(SYSTEMD);
+        let [manual_install] = SYSTEMD.section("Without a package");
         host.install_manually(&manual_install);
         host.run(&setup.keys);
         host.write_config(&setup.config, "");
@@ -162,8 +193,9 @@ fn several_nodes_guide_works() {
              -e 's/^cluster_key_file.*/agent_key_file = \"\\/etc\\/hepto\\/acides.agent.key\"/' \
              /etc/hepto/grumpy.toml >/etc/hepto/sleepy.toml",
         );
-        let [start, query] = blocks(SEVERAL_NODES);
-        host.run(&start);
+        let [query] = JOIN.section("Several nodes on one machine");
+        host.run("hepto-node config check /etc/hepto/sleepy.toml");
+        host.run("systemctl enable --now hepto-node@grumpy hepto-node@sleepy");
         host.wait_until_up();
         until(2 * TIMEOUT, "both nodes reach each other", || {
             ["grumpy", "sleepy"].iter().all(|name| {
@@ -173,6 +205,7 @@ fn several_nodes_guide_works() {
         });
         let output = host.run(&query);
         assert!(output.starts_with("sleepy (agent) of acides"), "{output}");
+        host.run("hepto-node stop --config /etc/hepto/sleepy.toml");
         let remaining = host.run("hepto-node status");
         assert!(
             remaining.starts_with("grumpy (master) of acides"),
@@ -199,7 +232,7 @@ fn podman_migration_guide_works_including_rollback() {
             _apply,
             rollback,
             delete,
-        ] = blocks(FROM_PODMAN);
+        ] = blocks(&FROM_PODMAN.text());
         let old = "k3s/storage/pvc-0123-ab_blog_data";
         host.run(&format!(
             "mkdir -p /srv/grumpy/{old}/posts; echo hello >/srv/grumpy/{old}/posts/first"

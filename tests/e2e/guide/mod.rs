@@ -1,4 +1,4 @@
-//! Tests that run the guides' code blocks in page order, on hosts behind separate home routers.
+//! Tests that run the guides' code blocks, on hosts behind separate home routers.
 //!
 //! Each host has its own `/etc`, `/srv` and `/usr`. Differences from the guides:
 //!

@@ -37,7 +37,7 @@ fn one_address_server_creates_a_cluster_for_homes_behind_cgnat() {
     });
 }
 
-/// The steps of "If no home can open a port" in `docs/guide/add-a-node.md`.
+/// The rented server of "Anchors" in `docs/cluster/maintenance.md`.
 #[test]
 fn cluster_behind_cgnat_gains_a_server_as_its_anchor() {
     isolated_for(minutes(3), || {

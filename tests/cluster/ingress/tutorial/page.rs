@@ -21,7 +21,7 @@ pub struct Step {
 
 impl Page {
     pub fn read(name: &str) -> Page {
-        let text = fs::read_to_string(format!("{REPOSITORY}/docs/guide/{name}"));
+        let text = fs::read_to_string(format!("{REPOSITORY}/docs/start/{name}"));
         let text = text.expect("read the page");
         let mut steps = Vec::<Step>::new();
         for block in text.split("```").skip(1).step_by(2) {

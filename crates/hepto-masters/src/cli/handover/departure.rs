@@ -70,7 +70,7 @@ impl Departure {
         }
         if !self.has_other_anchor {
             lines.push(
-                "- it may be the only anchor: another home needs an open UDP port; see \"Anchors\" in docs/guide/add-a-node.md".into(),
+                "- it may be the only anchor: another home needs an open UDP port; see \"Anchors\" in docs/cluster/maintenance.md".into(),
             );
         }
         if !self.administrators.is_empty() {
