@@ -14,6 +14,14 @@ BESIDE = """\
 Rust's standard library   MIT OR Apache-2.0   https://www.rust-lang.org
 musl                      MIT                 https://musl.libc.org (static builds on musl)
 SQLite                    public domain       https://www.sqlite.org
+
+The HTML manual contains:
+mdBook's theme            MPL-2.0             https://github.com/rust-lang/mdBook
+highlight.js              BSD-3-Clause        https://highlightjs.org
+clipboard.js              MIT                 https://zenorocha.github.io/clipboard.js
+elasticlunr.js            MIT                 https://github.com/weixsong/elasticlunr.js
+mark.js                   MIT                 https://markjs.io
+Font Awesome's icons      CC-BY-4.0           https://fontawesome.com/license/free
 """
 NAMES = ("licen", "copying", "notice", "unlicense")
 
