@@ -6,13 +6,14 @@ builds such a chain in sequence. Dev-dependencies do not count.
 """
 
 import argparse
+import json
+import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
 
-CRATES = Path(__file__).resolve().parents[2] / "crates"
+ROOT = Path(__file__).resolve().parents[2]
 MAX_LAYERS = 11
 VOLUME = "hepto-volume"
 # Apart from the volume crates, a change to one of them may rebuild only these.
@@ -21,16 +22,16 @@ VOLUME_USERS = {"hepto-node", "hepto-setup"}
 Graph = dict[str, set[str]]
 
 
-def read_graph(directory: Path) -> Graph:
-    """Returns the direct dependencies of each crate on the other crates in `directory`."""
+def read_graph(workspace: Path) -> Graph:
+    """Returns the direct dependencies of each member of the workspace on the others."""
+    command = ["cargo", "metadata", "--format-version=1", "--no-deps", "--offline"]
+    packages = json.loads(subprocess.check_output(command, cwd=workspace))["packages"]
+    members = {package["name"] for package in packages}
     graph: Graph = {}
-    for path in sorted(directory.glob("*/Cargo.toml")):
-        manifest = tomllib.loads(path.read_text(encoding="utf-8"))
-        dependencies: set[str] = set()
-        for table in [manifest, *manifest.get("target", {}).values()]:
-            dependencies.update(table.get("dependencies", {}), table.get("build-dependencies", {}))
-        graph[manifest["package"]["name"]] = dependencies
-    return {crate: dependencies.intersection(graph) for crate, dependencies in graph.items()}
+    for package in packages:
+        names = {dependency["name"] for dependency in package["dependencies"] if dependency["kind"] != "dev"}
+        graph[package["name"]] = names & members
+    return graph
 
 
 def longest_chains(graph: Graph) -> dict[str, list[str]]:
@@ -63,12 +64,10 @@ def print_layers(graph: Graph) -> None:
 def main() -> int:
     """Prints the violations, and returns the exit code."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", nargs="?", type=Path, default=CRATES, help="the directory of the crates")
+    parser.add_argument("workspace", nargs="?", type=Path, default=ROOT, help="another checkout")
     parser.add_argument("--list", action="store_true", help="also print the layers")
     args = parser.parse_args()
-    graph = read_graph(args.directory)
-    if not graph:
-        parser.error(f"no crates in {args.directory}")
+    graph = read_graph(args.workspace)
     if args.list:
         print_layers(graph)
     errors = list(violations(graph))
