@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use hepto_control::Request;
 use hepto_mesh::core::Enforcement;
 use hepto_mesh::revoke_accept_lock::Facts;
 use hepto_status::NodeList;
