@@ -30,7 +30,6 @@ use std::process::ExitCode;
 
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::Exit;
-use hepto_status::VolumesStatus;
 use hepto_volume::command::batch::Action;
 use hepto_volume::command::{Command, Plan};
 use hepto_volume::model::OperationKind;

@@ -29,7 +29,7 @@ use hepto_volume_pull::Rebuild;
 use super::new_node::SetupArgs;
 use super::storage_steps;
 use crate::systemd::CONFIG_DIR;
-use crate::takeover::agent::{Agent, Survey};
+use crate::takeover::agent::Agent;
 use crate::takeover::settings::Settings;
 use crate::takeover::snapshot::Snapshot;
 use crate::takeover::{old_address, resources};
@@ -188,16 +188,18 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     for node in &survey.outdated {
         eprintln!("warning: {}", diagnostic!(W_TAKEOVER_RELEASE, node));
     }
-    let without_agent = if agent.is_none() && !args.dry_run {
-        file.as_ref()
-    } else {
-        None
-    };
+    // Without an agent, only the addresses in the snapshot can be probed.
+    let probes_addresses = agent.is_none() && !args.dry_run && !args.force;
     // With new keys, it does not matter whether the old master runs.
     let obstacle = if args.new_keys {
         None
+    } else if let Some(obstacle) = survey.obstacle(&files.node, args.force) {
+        Some(obstacle)
+    } else if probes_addresses && let Some(snapshot) = &file {
+        old_address::find_responding(snapshot)
+            .map(|address| diagnostic!(E_TAKEOVER_ALIVE::address, address, master = files.node))
     } else {
-        obstacle(&survey, without_agent, &files.node, args.force)
+        None
     };
     if args.new_keys
         && let Some(agent) = &agent
@@ -358,23 +360,6 @@ fn restored_master(
         local_master(&config)
     );
     Ok(Some(config))
-}
-
-/// Returns the reason not to replace the master now. Without an agent, only the addresses in the
-/// snapshot can be probed.
-fn obstacle(
-    survey: &Survey,
-    without_agent: Option<&Snapshot>,
-    master: &NodeName,
-    force: bool,
-) -> Option<Diagnostic> {
-    survey.obstacle(master, force).or_else(|| {
-        if force {
-            return None;
-        }
-        let address = old_address::find_responding(without_agent?)?;
-        Some(diagnostic!(E_TAKEOVER_ALIVE::address, address, master))
-    })
 }
 
 fn confirm(args: &mut TakeoverArgs) -> anyhow::Result<bool> {
