@@ -35,20 +35,25 @@ use crate::model::Now;
 
 /// Each node is in a home of its own. The first two are masters.
 pub const NAMES: [&str; 4] = ["mars", "venus", "ceres", "pluto"];
-pub const SECOND: u64 = 1000;
+pub const SECOND: Duration = Duration::from_secs(1);
 /// The models advance, and the application writes, at this interval.
-pub const TICK: u64 = SECOND / 2;
-const CALL_TIMEOUT: u64 = 3 * SECOND;
+pub const TICK: Duration = Duration::from_millis(500);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// No message is delayed for longer.
-pub const MAX_DELAY: u64 = 20 * SECOND;
+pub const MAX_DELAY: Duration = Duration::from_secs(20);
 
 pub fn index(name: &str) -> usize {
     NAMES.iter().position(|other| *other == name).unwrap()
 }
 
+/// Returns the number of a file that is written at `time`. `writer` is below 10.
+pub fn file_number(time: Duration, writer: usize) -> u64 {
+    time.as_millis() as u64 * 10 + writer as u64
+}
+
 /// Returns when the file with this number was written.
-pub fn time_of(file: u64) -> u64 {
-    file / 10
+pub fn time_of(file: u64) -> Duration {
+    Duration::from_millis(file / 10)
 }
 
 type Event = Box<dyn FnOnce(&mut World)>;
@@ -66,6 +71,13 @@ impl Random {
 
     pub fn within(&mut self, range: Range<u64>) -> u64 {
         range.start + self.next() % (range.end - range.start)
+    }
+
+    /// Returns whole milliseconds.
+    pub fn duration(&mut self, range: Range<Duration>) -> Duration {
+        Duration::from_millis(
+            self.within(range.start.as_millis() as u64..range.end.as_millis() as u64),
+        )
     }
 
     pub fn below(&mut self, count: usize) -> usize {
@@ -89,8 +101,8 @@ pub struct Faults {
 }
 
 pub struct World {
-    /// True time, in milliseconds.
-    pub time: u64,
+    /// True time since the start, in whole milliseconds.
+    pub time: Duration,
     pub random: Random,
     pub faults: Faults,
     pub machines: Vec<Machine>,
@@ -110,7 +122,7 @@ pub struct World {
     pub requests: Requests,
     /// For hundreds of namespaces. What visits every volume runs at intervals, not after each event.
     pub is_large: bool,
-    events: BTreeMap<(u64, u64), Event>,
+    events: BTreeMap<(Duration, u64), Event>,
     sequence: u64,
     is_verbose: bool,
 }
@@ -119,7 +131,7 @@ impl World {
     pub fn new(seed: u64) -> World {
         let mut random = Random(seed);
         let mut world = World {
-            time: 0,
+            time: Duration::ZERO,
             machines: NAMES.map(|_| Machine::new(&mut random)).into(),
             masters: vec![Master::new(true), Master::new(false)],
             random,
@@ -146,17 +158,17 @@ impl World {
 
     pub fn log(&self, text: impl FnOnce() -> String) {
         if self.is_verbose {
-            println!("{:7.2} {}", self.time as f64 / 1e3, text());
+            println!("{:7.2} {}", self.time.as_secs_f64(), text());
         }
     }
 
-    pub fn after(&mut self, delay: u64, event: impl FnOnce(&mut World) + 'static) {
+    pub fn after(&mut self, delay: Duration, event: impl FnOnce(&mut World) + 'static) {
         self.sequence += 1;
         let key = (self.time + delay, self.sequence);
         self.events.insert(key, Box::new(event));
     }
 
-    pub fn run(&mut self, duration: u64) {
+    pub fn run(&mut self, duration: Duration) {
         let end = self.time + duration;
         while let Some(next) = self
             .events
@@ -173,11 +185,15 @@ impl World {
     }
 
     /// Returns whether `condition` came to hold within `timeout`.
-    pub fn run_until(&mut self, timeout: u64, condition: impl Fn(&mut World) -> bool) -> bool {
-        (0..timeout / SECOND).any(|_| {
+    pub fn run_until(&mut self, timeout: Duration, condition: impl Fn(&mut World) -> bool) -> bool {
+        (0..timeout.as_secs()).any(|_| {
             self.run(SECOND);
             condition(self)
         })
+    }
+
+    fn is_due(&self, interval: Duration) -> bool {
+        self.time.as_millis().is_multiple_of(interval.as_millis())
     }
 
     fn tick(&mut self) {
@@ -189,7 +205,7 @@ impl World {
             self.run_pod(machine);
             self.wake_service(machine);
         }
-        if !self.is_large || self.time.is_multiple_of(2 * SECOND) {
+        if !self.is_large || self.is_due(2 * SECOND) {
             (0..self.masters.len()).for_each(|master| self.wake_master(master));
         }
         self.after(TICK, World::tick);
@@ -197,10 +213,10 @@ impl World {
 
     pub fn now(&self, machine: usize) -> Now {
         let machine = &self.machines[machine];
-        let elapsed = (self.time - machine.booted_at) * machine.clock_rate / 100;
+        let elapsed = (self.time - machine.booted_at).as_millis() as u64 * machine.clock_rate / 100;
         Now {
             boot: Duration::from_millis(elapsed),
-            wall: Timestamp(1_800_000_000 + machine.clock_offset + self.time / SECOND),
+            wall: Timestamp(1_800_000_000 + machine.clock_offset + self.time.as_secs()),
         }
     }
 
@@ -216,10 +232,11 @@ impl World {
         is_running(from) && is_running(to) && self.sides[from] == self.sides[to] && !is_broken
     }
 
-    pub fn latency(&mut self) -> u64 {
-        match self.random.percent(self.faults.network) {
-            true => self.random.within(0..MAX_DELAY),
-            false => self.random.within(10..60),
+    pub fn latency(&mut self) -> Duration {
+        if self.random.percent(self.faults.network) {
+            self.random.duration(Duration::ZERO..MAX_DELAY)
+        } else {
+            Duration::from_millis(self.random.within(10..60))
         }
     }
 
@@ -236,11 +253,13 @@ impl World {
     ) {
         self.messages += 1;
         if self.downgraded == Some(to) {
-            return self.after(40, move |world| on_result(world, Err(Error::Refused)));
+            return self.after(Duration::from_millis(40), move |world| {
+                on_result(world, Err(Error::Refused))
+            });
         }
         let is_sent = self.is_delivered(from, to);
         if is_sent && self.random.percent(self.faults.network) {
-            let delay = self.random.within(0..MAX_DELAY);
+            let delay = self.random.duration(Duration::ZERO..MAX_DELAY);
             let copy = request.clone();
             self.after(delay, move |world| drop(world.serve(from, to, copy)));
         }

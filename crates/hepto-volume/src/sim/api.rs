@@ -1,6 +1,7 @@
 //! A model of Kubernetes: the datastore, the scheduler, and a StatefulSet of one pod.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hepto_kube::storage::{Claim, Cluster, LocalVolume, Node, Offer, Pod, Readiness, StoredRecord};
 use hepto_sandbox::disk::{BULK_VOLUMES, VOLUMES};
@@ -16,7 +17,7 @@ pub const NAMESPACE: &str = "blog";
 pub const CLAIMS: [&str; 2] = ["db", "files"];
 const WORKLOAD: &str = "StatefulSet/blog";
 /// A node is `NotReady` after this many milliseconds without a heartbeat.
-const GRACE_PERIOD: u64 = 10_000;
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 pub fn volume_ids() -> [VolumeId; 2] {
     static IDS: std::sync::LazyLock<[VolumeId; 2]> =
@@ -46,7 +47,7 @@ pub struct Api {
     pub database_pods: BTreeMap<String, Pod>,
     /// Every annotation that a person has set, without its prefix.
     pub annotation_history: Vec<(String, String)>,
-    heartbeats: [u64; 4],
+    heartbeats: [Duration; 4],
 }
 
 impl Api {
@@ -93,7 +94,7 @@ impl Api {
             probe: |_, _| Readiness::Ready,
             database_pods: BTreeMap::new(),
             annotation_history: Vec::new(),
-            heartbeats: [0; 4],
+            heartbeats: [Duration::ZERO; 4],
         }
     }
 
@@ -243,7 +244,7 @@ impl World {
             .map(|host| (self.api.probe)(self, host));
         let pod = self.api.data.pod.get_or_insert_with(|| Pod {
             name: "blog-0".into(),
-            uid: self.time.to_string(),
+            uid: self.time.as_millis().to_string(),
             claims: CLAIMS.map(String::from).into(),
             workload: WORKLOAD.into(),
             node: self.api.pinned_to.map(String::from),

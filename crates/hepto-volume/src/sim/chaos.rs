@@ -14,8 +14,8 @@ use super::{Faults, MAX_DELAY, NAMES, SECOND, World, index};
 use crate::command::Command;
 use crate::model::{RestorePoint, RestorePoints, SnapshotKind, Step};
 
-const MAX_FAULT_TIME: u64 = 60 * SECOND;
-const CHAOS_TIME: u64 = 200 * SECOND;
+const MAX_FAULT_TIME: Duration = Duration::from_secs(60);
+const CHAOS_TIME: Duration = Duration::from_secs(200);
 
 impl World {
     pub fn primary(&self) -> usize {
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    fn boot_later(&mut self, machine: usize, delay: u64) {
+    fn boot_later(&mut self, machine: usize, delay: Duration) {
         self.after(delay, move |world| {
             match world.ledger.declared_off == Some(machine) {
                 true => world.boot_later(machine, SECOND),
@@ -46,12 +46,12 @@ impl World {
 
     fn inject_fault(&mut self) {
         let victim = self.victim();
-        let duration = self.random.within(SECOND..MAX_FAULT_TIME);
+        let duration = self.random.duration(SECOND..MAX_FAULT_TIME);
         let other = self.random.below(NAMES.len());
         let kind = self.random.below(9);
         self.log(|| {
             format!(
-                "fault {kind}: {}, {}, {duration} ms",
+                "fault {kind}: {}, {}, {duration:?}",
                 NAMES[victim], NAMES[other]
             )
         });
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// The old leader notices it only after `overlap`, and sees stale objects until then.
-    fn change_leader(&mut self, overlap: u64) {
+    fn change_leader(&mut self, overlap: Duration) {
         let new = usize::from(self.masters[0].is_leader);
         self.masters[new].is_leader = true;
         self.masters[1 - new].stalled_until = self.time + overlap;
@@ -170,7 +170,7 @@ impl World {
     fn administrate(&mut self, may_force: bool) {
         for master in 0..=self.random.below(2) {
             if let Some(command) = self.random_command(may_force) {
-                let delay = self.random.within(0..2 * SECOND);
+                let delay = self.random.duration(Duration::ZERO..2 * SECOND);
                 let result = self.command(master, &command, delay);
                 self.log(|| {
                     format!(
@@ -189,7 +189,13 @@ impl World {
             return self.api.annotate("standby", &is_wanted.to_string());
         }
         let machine = self.random.below(NAMES.len());
-        for (delay, used) in [(0, 1000 << 20), (self.random.within(1..40 * SECOND), 0)] {
+        for (delay, used) in [
+            (Duration::ZERO, 1000 << 20),
+            (
+                self.random.duration(Duration::from_millis(1)..40 * SECOND),
+                0,
+            ),
+        ] {
             self.after(delay, move |world| {
                 world.machines[machine].used = used;
                 world.refresh(machine);
@@ -279,7 +285,7 @@ fn run(seed: u64) -> World {
         world.sides[primary] = 1;
         world.after(2 * MAX_FAULT_TIME, move |world| world.sides[primary] = 0);
     }
-    for _ in 0..CHAOS_TIME / SECOND {
+    for _ in 0..CHAOS_TIME.as_secs() {
         match world.random.below(200) {
             0..=5 => world.inject_fault(),
             6..=21 if has_commands => world.administrate(may_force),

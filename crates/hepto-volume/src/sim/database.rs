@@ -1,5 +1,7 @@
 //! A model of CloudNativePG: one database of two instances, with asynchronous replication.
 
+use std::time::Duration;
+
 use hepto_kube::storage::{Claim, Pod, Readiness};
 
 use super::api::{NAMESPACE, volume_ids};
@@ -11,7 +13,7 @@ use crate::model::VolumeId;
 
 /// The operator reuses the name of a deleted instance.
 pub const INSTANCES: [&str; 2] = ["db-1", "db-2"];
-const REPLICATION_INTERVAL: u64 = 3 * SECOND;
+const REPLICATION_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub struct Instance {
@@ -63,7 +65,7 @@ impl World {
     }
 
     fn create_instance(&mut self, name: &'static str, machine: usize, mut data: Data) {
-        let uid = format!("{name}-{}", self.time);
+        let uid = format!("{name}-{}", self.time.as_millis());
         let claim = Claim {
             namespace: NAMESPACE.into(),
             name: name.into(),
@@ -146,7 +148,7 @@ impl World {
             && let Some(host) = self.host_of(&primary)
         {
             self.write(host, &[primary.volume]);
-            if self.time.is_multiple_of(REPLICATION_INTERVAL) {
+            if self.is_due(REPLICATION_INTERVAL) {
                 self.replicate(host);
             }
         }
@@ -159,7 +161,7 @@ impl World {
             None if self.database.is_paused => return,
             None => Pod {
                 name: instance.name.into(),
-                uid: format!("{}-{}", instance.name, self.time),
+                uid: format!("{}-{}", instance.name, self.time.as_millis()),
                 claims: [instance.name.into()].into(),
                 workload: "Cluster/db".into(),
                 ..Pod::default()

@@ -5,13 +5,14 @@ mod predictions;
 mod protection;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use hepto_diagnostic::Code;
 
 use self::predictions::Prediction;
 use super::api::{CLAIMS, NAMESPACE, volume_ids};
 use super::data::{DIRECTORIES, Data};
-use super::{NAMES, SECOND, World, index};
+use super::{NAMES, SECOND, World, file_number, index};
 use crate::command::Command;
 use crate::model::{
     Cancel, Destination, OperationKind, Record, SnapshotKind, Step, TaskId, VolumeId,
@@ -23,7 +24,7 @@ use crate::status::Protection;
 pub struct Ledger {
     volumes: BTreeMap<VolumeId, History>,
     /// The time and the machine of the last write.
-    pub last_write: (u64, usize),
+    pub last_write: (Duration, usize),
     /// A person has overridden a check, or has confirmed something that was not true.
     pub is_forced: bool,
     /// A person has vouched for something of which a restored datastore would know nothing.
@@ -35,7 +36,7 @@ pub struct Ledger {
     pub declared_off: Option<usize>,
     was_partial_restore_reported: bool,
     /// When a person last discarded a volume's data on a node.
-    discards: BTreeMap<(VolumeId, String), u64>,
+    discards: BTreeMap<(VolumeId, String), Duration>,
     lost_directories: u32,
     /// The operations that must succeed.
     pub predictions: Vec<(TaskId, Prediction)>,
@@ -88,7 +89,7 @@ impl World {
     /// never is again, which is stronger than not having two writers at the same instant.
     pub fn write(&mut self, machine: usize, volumes: &[VolumeId]) {
         let is_excused = self.ledger.is_excused();
-        let number = self.time * 10 + machine as u64;
+        let number = file_number(self.time, machine);
         for id in volumes {
             let data = self.machines[machine].disk(*id).live.as_mut().unwrap();
             let history = self.ledger.volumes.entry(*id).or_default();
@@ -128,7 +129,7 @@ impl World {
             .iter()
             .position(|name| *name == directory)
             .unwrap();
-        let number = self.time * 10 + (NAMES.len() + position) as u64;
+        let number = file_number(self.time, NAMES.len() + position);
         self.writable_data()?.files.insert(number, directory);
         self.log(|| format!("{directory}/{number} is written"));
         let history = self.ledger.volumes.entry(volume_ids()[0]).or_default();
@@ -279,7 +280,7 @@ impl World {
             )
         });
         if is_new_step {
-            self.after(0, self.on_step);
+            self.after(Duration::ZERO, self.on_step);
         }
     }
 
@@ -395,7 +396,10 @@ impl World {
             // The first discards the diverged data, and the second what moves have left behind.
             for _ in 0..2 {
                 let volume = format!("{NAMESPACE}/{claim}");
-                if self.command(0, &Command::Discard { volume }, 0).is_ok() {
+                if self
+                    .command(0, &Command::Discard { volume }, Duration::ZERO)
+                    .is_ok()
+                {
                     self.run_until(60 * SECOND, |world| {
                         world.api.data.record.operation.is_none()
                     });

@@ -38,7 +38,7 @@ pub struct Disk {
     /// An upload has not fitted, and none was committed since.
     pub has_exceeded_offer: bool,
     /// When the last snapshot arrived.
-    pub last_commit: u64,
+    pub last_commit: Duration,
     /// See [`World::check_for_deletions`].
     pub checked_counts: [usize; 3],
 }
@@ -52,7 +52,7 @@ impl Disk {
 
 pub struct Machine {
     pub is_on: bool,
-    pub booted_at: u64,
+    pub booted_at: Duration,
     /// In percent of true time.
     pub clock_rate: u64,
     pub clock_offset: u64,
@@ -73,13 +73,13 @@ pub struct Machine {
     /// The UID of the pod that the kubelet has mounted the volumes for.
     pub pod: Option<String>,
     /// Until then, its kubelet does not notice changes.
-    pub kubelet_stalled_until: u64,
+    pub kubelet_stalled_until: Duration,
     /// The guard enforces them while the service is not running, too.
     gates: BTreeMap<VolumeId, Gate>,
     pub saved: Saved,
     /// With the number of each run.
     jobs: Vec<(Job, u64)>,
-    next_backup: u64,
+    next_backup: Duration,
     has_stale_facts: bool,
 }
 
@@ -87,7 +87,7 @@ impl Machine {
     pub fn new(random: &mut Random) -> Machine {
         Machine {
             is_on: false,
-            booted_at: 0,
+            booted_at: Duration::ZERO,
             clock_rate: random.within(96..105),
             clock_offset: random.within(0..60),
             node: None,
@@ -99,11 +99,11 @@ impl Machine {
             disks: volume_ids().map(|id| (id, Disk::default())).into(),
             is_guard_broken: false,
             pod: None,
-            kubelet_stalled_until: 0,
+            kubelet_stalled_until: Duration::ZERO,
             gates: BTreeMap::new(),
             saved: Saved::default(),
             jobs: Vec::new(),
-            next_backup: 0,
+            next_backup: Duration::ZERO,
             has_stale_facts: false,
         }
     }
@@ -249,7 +249,7 @@ impl World {
         let crashes = self.random.percent(self.faults.crash);
         if crashes {
             self.crash(index);
-            let delay = self.random.within(100..5 * SECOND);
+            let delay = self.random.duration(Duration::from_millis(100)..5 * SECOND);
             self.after(delay, move |world| {
                 if world.machines[index].is_on {
                     world.boot(index);
@@ -344,7 +344,7 @@ impl World {
         for job in jobs {
             self.begin(index, &job);
             let run = self.random.next();
-            let delay = self.random.within(50..3 * SECOND);
+            let delay = self.random.duration(Duration::from_millis(50)..3 * SECOND);
             self.machines[index].jobs.push((job.clone(), run));
             self.after(delay, move |world| world.complete(index, (job, run)));
         }
@@ -409,10 +409,8 @@ impl World {
 }
 
 impl Now {
-    fn before(self, milliseconds: u64) -> Self {
-        let boot = self
-            .boot
-            .saturating_sub(Duration::from_millis(milliseconds));
+    fn before(self, duration: Duration) -> Self {
+        let boot = self.boot.saturating_sub(duration);
         Self { boot, ..self }
     }
 }

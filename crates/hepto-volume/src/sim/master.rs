@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hepto_diagnostic::Diagnostic;
 use hepto_kube::storage::Cluster;
@@ -34,7 +35,7 @@ pub struct Master {
     /// Both may believe it.
     pub is_leader: bool,
     /// Its watches deliver nothing until then, and it does not notice.
-    pub stalled_until: u64,
+    pub stalled_until: Duration,
     core: Option<Controller>,
     pub view: Rc<View>,
     /// Counts the controllers, so that the results of an earlier one's requests are dropped.
@@ -42,19 +43,19 @@ pub struct Master {
     /// The applications whose plans are being applied.
     applying: BTreeSet<String>,
     /// When its timers next need attention.
-    wake_at: u64,
+    wake_at: Duration,
 }
 
 impl Master {
     pub fn new(is_leader: bool) -> Master {
         Master {
             is_leader,
-            stalled_until: 0,
+            stalled_until: Duration::ZERO,
             core: None,
             view: Rc::default(),
             term: 0,
             applying: BTreeSet::new(),
-            wake_at: 0,
+            wake_at: Duration::ZERO,
         }
     }
 }
@@ -90,7 +91,7 @@ impl World {
         if master.core.is_none() || (!is_stalled && *master.view.cluster != *current) {
             let previous = Rc::unwrap_or_clone(std::mem::take(&mut master.view));
             master.view = Rc::new(previous.updated(Arc::new(current.clone())));
-            master.wake_at = 0;
+            master.wake_at = Duration::ZERO;
         }
         let keys = || Keys::new("cluster key".to_owned().into());
         master
@@ -113,9 +114,9 @@ impl World {
             .into_iter()
             .chain(Controller::tick(&view));
         master.wake_at = self.time
-            + delay
-                .min()
-                .map_or(60 * SECOND, |delay| delay.as_millis() as u64);
+            + delay.min().map_or(60 * SECOND, |delay| {
+                Duration::from_millis(delay.as_millis() as u64)
+            });
         for application in core.applications(&view) {
             if reaches_api && !self.masters[index].applying.contains(&application) {
                 self.reconcile(index, &view, &application);
@@ -147,7 +148,7 @@ impl World {
         if let Some(id) = plan.rewind {
             self.ledger.rewind_ids.insert(id);
             core.published_rewind(application, Ok(()));
-            master.wake_at = 0;
+            master.wake_at = Duration::ZERO;
         }
         let remaining = Remaining {
             application: application.into(),
@@ -181,7 +182,7 @@ impl World {
                 && let Some(core) = state.core.as_mut()
             {
                 core.polled(&node, result, now);
-                state.wake_at = 0;
+                state.wake_at = Duration::ZERO;
             }
         });
     }
@@ -255,7 +256,7 @@ impl World {
         &mut self,
         master: usize,
         command: &Command,
-        delay: u64,
+        delay: Duration,
     ) -> Result<(), Diagnostic> {
         let (view, peers) = &self.observe(master);
         let now = self.now(master);

@@ -17,6 +17,7 @@ mod standby;
 mod takeover;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use hepto_diagnostic::Code;
 
@@ -32,7 +33,7 @@ use crate::status::Protection;
 const CERES: usize = 2;
 const PLUTO: usize = 3;
 const DAY: u64 = 24 * 3600;
-const MINUTE: u64 = 60 * SECOND;
+const MINUTE: Duration = Duration::from_secs(60);
 
 /// Returns a world whose application runs on ceres, with backups on mars and pluto.
 fn steady(failover: &str) -> World {
@@ -83,12 +84,15 @@ fn result(world: &mut World) -> Option<Code> {
 }
 
 fn execute(world: &mut World, command: &Command) -> Option<Code> {
-    world.command(0, command, 0).unwrap();
+    world.command(0, command, Duration::ZERO).unwrap();
     result(world)
 }
 
 fn refusal(world: &mut World, command: &Command) -> String {
-    world.command(0, command, 0).unwrap_err().message()
+    world
+        .command(0, command, Duration::ZERO)
+        .unwrap_err()
+        .message()
 }
 
 fn run_to(world: &mut World, step: Step) {
@@ -102,7 +106,7 @@ fn run_to(world: &mut World, step: Step) {
             .map(|operation| operation.step)
     };
     let is_reached = (0..3000).any(|_| {
-        world.run(100);
+        world.run(Duration::from_millis(100));
         current(world) == Some(step)
     });
     assert!(is_reached, "{step:?} was not reached");
@@ -142,11 +146,8 @@ fn runs_elsewhere(world: &mut World) -> bool {
     world.ledger.last_write.1 != CERES
 }
 
-fn assert_seconds(milliseconds: u64, range: Range<u64>) {
-    assert!(
-        range.contains(&(milliseconds / SECOND)),
-        "{milliseconds} ms"
-    );
+fn assert_seconds(elapsed: Duration, range: Range<u64>) {
+    assert!(range.contains(&elapsed.as_secs()), "{elapsed:?}");
 }
 
 #[test]
@@ -165,14 +166,14 @@ fn move_repeats_a_slow_copy_at_most_three_times() {
     for (step, node) in [(Step::Backup, "ceres"), (Step::Prefetch, "venus")] {
         for (slow_passes, repetitions) in [(0, 0), (1, 1), (4, 3)] {
             let mut world = steady("manual");
-            world.command(0, &move_to("venus"), 0).unwrap();
+            world.command(0, &move_to("venus"), Duration::ZERO).unwrap();
             run_to(&mut world, Step::Start);
             for pass in 0..slow_passes {
                 while operation(&world).repetitions < pass {
-                    world.run(10);
+                    world.run(Duration::from_millis(10));
                 }
                 while operation(&world).step != step {
-                    world.run(10);
+                    world.run(Duration::from_millis(10));
                 }
                 world.sides[index(node)] = 1;
                 world.run(45 * SECOND);
@@ -189,7 +190,7 @@ fn move_repeats_a_slow_copy_at_most_three_times() {
 #[test]
 fn move_waits_for_a_pod_that_was_deleted_but_still_runs() {
     let mut world = steady("manual");
-    world.command(0, &move_to("pluto"), 0).unwrap();
+    world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
     run_to(&mut world, Step::StopPods);
     world.machines[CERES].kubelet_stalled_until = world.time + MINUTE;
     world.api.data.pod = None;
@@ -201,7 +202,7 @@ fn move_waits_for_a_pod_that_was_deleted_but_still_runs() {
 #[test]
 fn closed_volume_stays_closed_if_a_stale_leader_attaches_it() {
     let mut world = steady("manual");
-    world.command(0, &move_to("venus"), 0).unwrap();
+    world.command(0, &move_to("venus"), Duration::ZERO).unwrap();
     run_to(&mut world, Step::Restore);
     world.sides[index("venus")] = 1;
     for claim in CLAIMS {
@@ -220,7 +221,7 @@ fn cancelled_move_restarts_the_application_at_every_step() {
     use Step::{Backup, Detach, FinalBackup, Prefetch, Restore, StopPods};
     for step in [Backup, Prefetch, Detach, StopPods, FinalBackup, Restore] {
         let mut world = steady("manual");
-        world.command(0, &move_to("venus"), 0).unwrap();
+        world.command(0, &move_to("venus"), Duration::ZERO).unwrap();
         run_to(&mut world, step);
         world.cancel();
         assert_eq!(
@@ -237,7 +238,7 @@ fn cancelled_move_restarts_the_application_at_every_step() {
 fn move_waits_for_a_node_that_fails_a_precondition() {
     for (offline, expected) in [(MINUTE, None), (3 * MINUTE, Some(Code::E_VOLUME_REFUSED))] {
         let mut world = steady("manual");
-        world.command(0, &move_to("pluto"), 0).unwrap();
+        world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
         world.sides[PLUTO] = 1;
         world.run(offline);
         world.sides[PLUTO] = 0;
@@ -251,7 +252,7 @@ fn restore_waits_for_a_node_that_fails_a_precondition() {
     for into in [None, Some("db-again")] {
         let mut world = steady("manual");
         let command = restore(&mut world, into);
-        world.command(0, &command, 0).unwrap();
+        world.command(0, &command, Duration::ZERO).unwrap();
         world.sides[CERES] = 1;
         world.run(MINUTE);
         world.sides[CERES] = 0;
@@ -262,12 +263,14 @@ fn restore_waits_for_a_node_that_fails_a_precondition() {
 #[test]
 fn move_fails_if_the_target_goes_offline() {
     let mut world = steady("manual");
-    world.command(0, &move_to("venus"), 0).unwrap();
+    world.command(0, &move_to("venus"), Duration::ZERO).unwrap();
     run_to(&mut world, Step::FinalBackup);
     world.power_off(index("venus"));
     assert_eq!(result(&mut world), Some(Code::E_VOLUME_FAILED));
     world.run(10 * SECOND);
-    assert_eq!(world.ledger.last_write, (world.time / 500 * 500, CERES));
+    let (written_at, writer) = world.ledger.last_write;
+    assert!(world.time - written_at < super::TICK);
+    assert_eq!(writer, CERES);
     world.boot(index("venus"));
     world.check_recovery();
 }
@@ -290,9 +293,11 @@ fn commands_refuse_what_would_lose_pods_or_data() {
 #[test]
 fn second_administrator_is_refused() {
     let mut world = steady("manual");
-    world.command(0, &move_to("pluto"), 0).unwrap();
+    world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
     world.run(SECOND);
-    let error = world.command(1, &move_to("venus"), 0).unwrap_err();
+    let error = world
+        .command(1, &move_to("venus"), Duration::ZERO)
+        .unwrap_err();
     assert_eq!(error.code(), Code::E_VOLUME_BUSY);
 }
 
@@ -306,10 +311,10 @@ fn restore_in_place_keeps_a_safety_backup_and_rolls_back_if_cancelled() {
         live.as_ref().unwrap().writes.len()
     };
     let before = length(&world);
-    world.command(0, &command, 0).unwrap();
+    world.command(0, &command, Duration::ZERO).unwrap();
     run_to(&mut world, Step::Restore);
     while length(&world) >= before {
-        world.run(10);
+        world.run(Duration::from_millis(10));
     }
     world.cancel();
     assert_eq!(result(&mut world), Some(Code::E_VOLUME_CANCELLED));
@@ -329,7 +334,7 @@ fn application_stays_stopped_until_an_interrupted_restore_is_rolled_back() {
         };
         let (snapshot, _) = &world.machines[PLUTO].disks[&volume_ids()[0]].repository[0];
         points.insert(volume_ids()[0], RestorePoint::new("pluto", &snapshot.id));
-        world.command(0, &command, 0).unwrap();
+        world.command(0, &command, Duration::ZERO).unwrap();
         run_to(&mut world, Step::Restore);
         world.power_off(PLUTO);
         let last_write = world.ledger.last_write;
@@ -375,7 +380,7 @@ fn backup_node_accepts_only_the_primary_and_stores_no_password() {
         node.authorize("venus", id, Access::Read),
         Err(Denied::NotPrimary)
     );
-    world.command(0, &move_to("pluto"), 0).unwrap();
+    world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
     run_to(&mut world, Step::FinalBackup);
     let node = world.machines[PLUTO].node.as_ref().unwrap();
     let saved = serde_json::to_string(node.saved()).unwrap();

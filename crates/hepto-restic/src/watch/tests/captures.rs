@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{BTRFS, EXT4, Pod, XFS, pod_client, setting};
+use hepto_tests::parameter;
+
+use super::{BTRFS, EXT4, Pod, XFS, pod_client};
 use crate::cipher::Cipher;
 use crate::format::read_snapshot;
 use crate::repository::unlock;

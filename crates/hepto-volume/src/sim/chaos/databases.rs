@@ -1,5 +1,7 @@
 //! Outages of a database's instances, and commands on it.
 
+use std::time::Duration;
+
 use super::run_seeds;
 use crate::command::Command;
 use crate::model::RestorePoint;
@@ -70,11 +72,11 @@ fn run(seed: u64) -> World {
         if world.random.percent(60)
             && let Some(command) = random_command(&mut world, instance)
         {
-            let result = world.command(0, &command, 0);
+            let result = world.command(0, &command, Duration::ZERO);
             world.log(|| format!("{command:?}: {:?}", result.map_err(|error| error.message())));
         }
         let duration = [2, 30, 90][world.random.below(3)];
-        world.run(duration * SECOND);
+        world.run(SECOND * duration);
     }
     world.sides = [0; 4];
     for machine in 0..NAMES.len() {

@@ -1,5 +1,7 @@
 //! A cluster that starts as one home. Faults are rare, so that most predictions are checked.
 
+use std::time::Duration;
+
 use super::{MAX_FAULT_TIME, run_seeds};
 use crate::sim::homes::MEGABYTE;
 use crate::sim::{NAMES, SECOND, World};
@@ -16,13 +18,13 @@ fn join_next_home(world: &mut World) {
 fn run_command(world: &mut World) {
     for _ in 0..8 {
         if let Some(command) = world.random_command(false)
-            && world.command(0, &command, 0).is_ok()
+            && world.command(0, &command, Duration::ZERO).is_ok()
         {
             world.log(|| format!("{command:?}"));
             break;
         }
     }
-    let delay = world.random.within(0..20 * SECOND);
+    let delay = world.random.duration(Duration::ZERO..20 * SECOND);
     world.run(delay);
     match world.random.below(8) {
         0 => {

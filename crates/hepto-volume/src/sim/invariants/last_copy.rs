@@ -2,6 +2,8 @@
 //!
 //! This compares the disks with the ledger, and uses nothing that a node or a master believes.
 
+use std::time::Duration;
+
 use crate::model::{OperationKind, VolumeId};
 use crate::sim::data::Data;
 use crate::sim::machine::Disk;
@@ -9,7 +11,7 @@ use crate::sim::{SECOND, TICK, World, time_of};
 
 /// A replica that lacks more of a backup than this is stale, rather than lagging. It covers the
 /// detection of an outage, a backup interval and the clock skew.
-const MAX_REPLICA_LAG: u64 = 75 * SECOND;
+const MAX_REPLICA_LAG: Duration = Duration::from_secs(75);
 
 /// Returns numbers of which one falls whenever a file or a snapshot is deleted.
 fn counts(disk: &Disk) -> [usize; 3] {
@@ -125,10 +127,10 @@ impl World {
                 lacking.retain(|write| !live.contains(*write));
             }
         }
-        let lag = lacking.len() as u64 * TICK;
+        let lag = lacking.len() as u32 * TICK;
         assert!(
             lag <= MAX_REPLICA_LAG,
-            "a stale instance wins over a backup that is {lag} ms newer"
+            "a stale instance wins over a backup that is {lag:?} newer"
         );
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A command that is not refused is such a prediction, and so is a target in the recovery report.
 
+use std::time::Duration;
+
 use hepto_kube::storage::{Annotations, Readiness};
 
 use crate::command::Command;
@@ -10,7 +12,7 @@ use crate::model::{Cancel, DiskFailures, OperationKind, TaskId};
 use crate::sim::api::NAMESPACE;
 use crate::sim::{MAX_DELAY, NAMES, SECOND, World, index};
 
-const OPERATION_TIMEOUT: u64 = 600 * SECOND;
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Any change of these counts as a new fault.
 #[derive(PartialEq)]
@@ -32,7 +34,7 @@ struct MachineConditions {
 
 pub struct Prediction {
     conditions: Conditions,
-    deadline: u64,
+    deadline: Duration,
 }
 
 impl World {
@@ -67,7 +69,7 @@ impl World {
         });
         let mut stalls = self.masters.iter().map(|master| master.stalled_until);
         is_machine_faulty
-            || stalls.any(|end| end > 0 && self.time < end + MAX_DELAY)
+            || stalls.any(|end| !end.is_zero() && self.time < end + MAX_DELAY)
             || self.faults.network + self.faults.crash > 0
             || self.broken_link.is_some()
             || self.downgraded.is_some()
@@ -151,7 +153,7 @@ impl World {
         self.masters[master].is_leader = true;
         self.masters[1 - master].is_leader = false;
         self.run(15 * SECOND);
-        if let Err(error) = self.command(master, &command, 0) {
+        if let Err(error) = self.command(master, &command, Duration::ZERO) {
             panic!("a predicted failover is refused: {}", error.message());
         }
         self.await_operation();

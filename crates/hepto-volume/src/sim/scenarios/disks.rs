@@ -28,7 +28,7 @@ fn unusable_disk_is_one_problem_whose_failover_fences_the_primary_first() {
     for failures in [read_only(), unmounted()] {
         let mut world = steady("manual");
         set_failures(&mut world, CERES, failures);
-        world.machines[CERES].kubelet_stalled_until = u64::MAX;
+        world.machines[CERES].kubelet_stalled_until = Duration::MAX;
         // A new leader has no earlier report.
         world.reset_master(0);
         world.run(5 * MINUTE);
@@ -47,10 +47,13 @@ fn unusable_disk_is_one_problem_whose_failover_fences_the_primary_first() {
             into: None,
         };
         for command in [move_to("venus"), restore_all] {
-            assert_eq!(world.command(0, &command, 0), Err(problem.clone()));
+            assert_eq!(
+                world.command(0, &command, Duration::ZERO),
+                Err(problem.clone())
+            );
         }
 
-        world.command(0, &failover(false), 0).unwrap();
+        world.command(0, &failover(false), Duration::ZERO).unwrap();
         run_to(&mut world, Step::Restore);
         let last = writes(&world, 0);
         assert_eq!(result(&mut world), None);
@@ -59,7 +62,7 @@ fn unusable_disk_is_one_problem_whose_failover_fences_the_primary_first() {
 
         world.power_off(CERES);
         set_failures(&mut world, CERES, DiskFailures::default());
-        world.machines[CERES].kubelet_stalled_until = 0;
+        world.machines[CERES].kubelet_stalled_until = Duration::ZERO;
         world.boot(CERES);
         world.check_recovery();
     }
@@ -86,7 +89,7 @@ fn backup_node_that_cannot_store_a_revocation_does_not_confirm_it() {
 #[test]
 fn unmounted_disk_is_no_target_until_it_returns() {
     let mut world = steady("manual");
-    world.command(0, &move_to("pluto"), 0).unwrap();
+    world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
     run_to(&mut world, Step::Backup);
     set_failures(&mut world, PLUTO, unmounted());
     assert_eq!(result(&mut world), Some(Code::E_VOLUME_DISK));
@@ -106,7 +109,7 @@ fn space_is_checked_per_disk_and_summed_on_a_single_one() {
         world.machines[PLUTO].bulk_available = bulk_available;
         world.refresh(PLUTO);
         world
-            .command(0, &move_to("pluto"), 0)
+            .command(0, &move_to("pluto"), Duration::ZERO)
             .map_err(|error| error.message())
     };
     assert!(

@@ -54,7 +54,7 @@ fn restore_keeps_a_directory_that_was_tagged_after_the_backup() {
 fn restore_keeps_a_path_whose_exclusion_ends_after_the_safety_backup() {
     let (mut world, file) = with_media();
     let command = restore(&mut world, None);
-    world.command(0, &command, 0).unwrap();
+    world.command(0, &command, Duration::ZERO).unwrap();
     run_to(&mut world, Step::Restore);
     world.api.annotate("backup-exclude", "");
     assert_eq!(result(&mut world), None);

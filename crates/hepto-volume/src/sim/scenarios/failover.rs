@@ -240,7 +240,7 @@ fn backup_node_grants_no_lease_for_a_revoked_epoch() {
     world.run(2 * SECOND);
     world.sides[CERES] = 0;
     world.broken_link = Some([0, CERES]);
-    world.machines[CERES].kubelet_stalled_until = u64::MAX;
+    world.machines[CERES].kubelet_stalled_until = Duration::MAX;
     assert!(world.run_until(MINUTE, runs_elsewhere));
 }
 
@@ -332,7 +332,7 @@ fn failover_prefers_a_consistent_capture_unless_it_is_much_older() {
         }
         world.refresh(PLUTO);
         world.run(MINUTE);
-        world.command(0, &failover(false), 0).unwrap();
+        world.command(0, &failover(false), Duration::ZERO).unwrap();
         run_to(&mut world, Step::Restore);
         assert_eq!(restore_source(&world).1 != "live", is_preferred);
     }
@@ -345,7 +345,7 @@ fn failover_falls_back_to_the_other_backup_node_once() {
         world.power_off(CERES);
         if policy == "manual" {
             world.run(MINUTE);
-            world.command(0, &failover(false), 0).unwrap();
+            world.command(0, &failover(false), Duration::ZERO).unwrap();
         }
         let id = volume_ids()[0];
         for machine in [0, PLUTO] {
@@ -390,9 +390,9 @@ fn move_attaches_the_volumes_although_a_new_directory_is_lost() {
     let mut world = steady("manual");
     let id = volume_ids()[0];
     let venus = index("venus");
-    world.command(0, &move_to("venus"), 0).unwrap();
-    assert!((0..5 * MINUTE).any(|_| {
-        world.run(1);
+    world.command(0, &move_to("venus"), Duration::ZERO).unwrap();
+    assert!((0..5 * MINUTE.as_millis()).any(|_| {
+        world.run(Duration::from_millis(1));
         let disk = world.machines[venus].disks.get(&id);
         disk.is_some_and(|disk| disk.live.is_some())
     }));

@@ -44,7 +44,9 @@ fn backup_wins_over_a_stale_replica_that_was_promoted() {
 fn backup_wins_over_a_stale_replica_that_returns_during_the_failover() {
     for step in [Step::Install, Step::Restore, Step::Fence] {
         let (mut world, commit) = with_stale_replica();
-        world.command(0, &forced_failover(), 0).unwrap();
+        world
+            .command(0, &forced_failover(), Duration::ZERO)
+            .unwrap();
         run_to(&mut world, step);
         world.boot(PLUTO);
         assert_eq!(result(&mut world), None, "{step:?}");

@@ -1,5 +1,7 @@
 //! Automatic failovers during which the masters lose their quorum. See docs/development/benchmarks/soak.md.
 
+use std::time::Duration;
+
 use hepto_diagnostic::Code;
 
 use super::{
@@ -18,11 +20,11 @@ fn soak() -> World {
 
 /// Both times are in seconds from now.
 fn lose_quorum(world: &mut World, from: u64, until: u64) {
-    world.after(from * SECOND, |world| world.api.is_up = false);
-    world.after(until * SECOND, |world| world.api.is_up = true);
+    world.after(Duration::from_secs(from), |world| world.api.is_up = false);
+    world.after(Duration::from_secs(until), |world| world.api.is_up = true);
 }
 
-fn time_until_failover(world: &mut World) -> u64 {
+fn time_until_failover(world: &mut World) -> Duration {
     let start = world.time;
     assert!(world.run_until(12 * MINUTE, runs_elsewhere));
     world.time - start

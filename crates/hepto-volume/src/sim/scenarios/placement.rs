@@ -75,7 +75,7 @@ fn full_backup_node_is_replaced_after_an_hour_if_another_node_has_room() {
     let id = volume_ids()[0];
     // Rare polls and a stopped application keep the simulation of hours short.
     world.api.annotate("backup-interval", "15m");
-    world.machines[CERES].kubelet_stalled_until = u64::MAX;
+    world.machines[CERES].kubelet_stalled_until = Duration::MAX;
     world.machines[CERES].pod = None;
     let fill = |world: &mut World, node: usize| {
         world.machines[node].disk(id).is_full = true;

@@ -56,7 +56,7 @@ fn pod_that_stays_down_is_reported_until_it_is_ready() {
         let mut world = steady("manual");
         world.api.annotate("ready-timeout", "30s");
         fail_except_on_ceres(&mut world);
-        world.command(0, &command, 0).unwrap();
+        world.command(0, &command, Duration::ZERO).unwrap();
         run_to(&mut world, Step::Attach);
         world.power_off(CERES);
         assert_eq!(result(&mut world), Some(Code::E_VOLUME_FAILED));
@@ -73,7 +73,9 @@ fn pod_that_stays_down_is_reported_until_it_is_ready() {
 fn wait_ends_although_the_controller_keeps_starting_over() {
     let mut world = steady("manual");
     fail_except_on_ceres(&mut world);
-    world.command(0, &failover_to_venus(), 0).unwrap();
+    world
+        .command(0, &failover_to_venus(), Duration::ZERO)
+        .unwrap();
     run_to(&mut world, Step::Attach);
     for _ in 0..16 {
         world.run(MINUTE);
@@ -95,7 +97,7 @@ fn failover_to_venus() -> Command {
 fn cancel_during_the_wait_moves_the_application_back() {
     let mut world = steady("manual");
     fail_except_on_ceres(&mut world);
-    world.command(0, &move_to("venus"), 0).unwrap();
+    world.command(0, &move_to("venus"), Duration::ZERO).unwrap();
     world.run(2 * MINUTE);
     world.cancel();
     assert_eq!(result(&mut world), Some(Code::E_VOLUME_CANCELLED));
@@ -109,7 +111,7 @@ fn restore_is_undone_if_the_pod_crashes_on_the_old_data() {
     let mut world = steady("manual");
     let command = restore(&mut world, None);
     world.api.probe = |world, _| {
-        let required = 100 * SECOND * 10 + CERES as u64;
+        let required = crate::sim::file_number(100 * SECOND, CERES);
         if writes(world, 0).contains(&required) {
             Ready
         } else {

@@ -21,11 +21,11 @@ fn namespace_is_restored_or_rolled_back_as_a_whole() {
         let command = restore_both(&mut world);
         world.run(MINUTE);
         let before = writes(&world, 0);
-        world.command(0, &command, 0).unwrap();
+        world.command(0, &command, Duration::ZERO).unwrap();
         run_to(&mut world, Step::Restore);
         assert_eq!(world.api.data.record.lowest_format(), 2);
         while writes(&world, 0).len() >= before.len() {
-            world.run(10);
+            world.run(Duration::from_millis(10));
         }
         if is_cancelled {
             world.cancel();
@@ -116,7 +116,7 @@ fn deleted_claim_returns_only_after_the_other_volume_is_restored() {
             points,
             nodes: [(deleted, "ceres".into())].into(),
         };
-        world.command(0, &command, 0).unwrap();
+        world.command(0, &command, Duration::ZERO).unwrap();
         let has_claim = |world: &World| world.api.data.cluster.claims.contains_key("db");
         run_to(&mut world, Step::FinalBackup);
         assert_eq!(world.api.data.record.lowest_format(), 3);

@@ -5,12 +5,12 @@ use super::*;
 /// Runs the command, and checks that a new ID is published before `has_started` holds.
 fn assert_rewinds(world: &mut World, command: &Command, has_started: impl Fn(&World) -> bool) {
     let before = world.ledger.rewind_ids.len();
-    world.command(0, command, 0).unwrap();
+    world.command(0, command, Duration::ZERO).unwrap();
     run_to(world, Step::Restore);
     let deadline = world.time + 5 * MINUTE;
     while world.ledger.rewind_ids.len() == before {
         assert!(!has_started(world) && world.time < deadline);
-        world.run(10);
+        world.run(Duration::from_millis(10));
     }
     // The next leader publishes the same ID.
     world.reset_master(0);
@@ -98,7 +98,7 @@ fn move_and_rollback_rewind_nothing_but_a_partial_restore_does() {
     world.run(MINUTE);
     for (cancellations, ids) in [(1, 0), (2, 1)] {
         let command = restore(&mut world, None);
-        world.command(0, &command, 0).unwrap();
+        world.command(0, &command, Duration::ZERO).unwrap();
         run_to(&mut world, Step::Restore);
         (0..cancellations).for_each(|_| world.cancel());
         assert!(result(&mut world).is_some());

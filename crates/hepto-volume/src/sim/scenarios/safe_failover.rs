@@ -28,7 +28,7 @@ fn old_backup_waits_for_a_person() {
         if broken_link.is_some() {
             world.api.annotate("failover-max-age", "7m");
         } else {
-            world.command(0, &failover(false), 0).unwrap();
+            world.command(0, &failover(false), Duration::ZERO).unwrap();
         }
         assert!(world.run_until(3 * MINUTE, runs_elsewhere));
     }

@@ -65,7 +65,7 @@ fn copy_outlasts_restarts_and_a_cancelled_move_and_serves_the_next_move() {
     world.boot(PLUTO);
     world.run(MINUTE);
     assert!(world.run_until(MINUTE, World::is_converged));
-    world.command(0, &move_to("pluto"), 0).unwrap();
+    world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
     run_to(&mut world, Step::StopPods);
     world.cancel();
     assert_eq!(result(&mut world), Some(Code::E_VOLUME_CANCELLED));
@@ -87,7 +87,7 @@ fn target_needs_no_room_for_what_its_copy_holds() {
         });
     }
     assert!(refusal(&mut world, &move_to("mars")).contains("MiB"));
-    world.command(0, &move_to("pluto"), 0).unwrap();
+    world.command(0, &move_to("pluto"), Duration::ZERO).unwrap();
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn failover_reads_the_newest_capture_and_prefers_the_repository_beside_the_copy(
             }
             world.refresh(node);
         }
-        world.command(0, &failover(false), 0).unwrap();
+        world.command(0, &failover(false), Duration::ZERO).unwrap();
         run_to(&mut world, Step::Restore);
         let task = world
             .api

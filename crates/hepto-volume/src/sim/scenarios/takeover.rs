@@ -73,7 +73,7 @@ fn recover(world: &mut World, force: bool) -> Action<'static> {
                     to: None,
                     force,
                 };
-                world.command(MARS, &command, 0).unwrap();
+                world.command(MARS, &command, Duration::ZERO).unwrap();
             }
             Action::Restore => return Action::Restore,
             Action::Done => return Action::Done,
@@ -172,7 +172,7 @@ fn application_recovers_from_a_snapshot_of_any_step_of_a_move() {
             } else {
                 on_master(1, "manual")
             };
-            world.command(MARS, &move_to(to), 0).unwrap();
+            world.command(MARS, &move_to(to), Duration::ZERO).unwrap();
             run_to(&mut world, step);
             let snapshot = world.api.data.clone();
             if has_finished {

@@ -1,7 +1,7 @@
 //! Which assignments, grants and uploads a node accepts. sleepy is the primary, and happy its backup node.
 
 use super::*;
-use crate::model::{fence_time, lease_time};
+use crate::model::fence_time;
 use crate::requests::Lease;
 
 const LEASE: Duration = Duration::from_secs(180);
@@ -40,7 +40,7 @@ fn leaseholder() -> Node {
 
 #[test]
 fn lease_time_and_fence_time_are_those_of_every_release() {
-    assert_eq!(lease_time(Duration::from_secs(300)), LEASE);
+    assert_eq!(leased().lease(), Some(LEASE));
     assert_eq!(fence_time(LEASE), Duration::from_secs(200));
 }
 
