@@ -28,7 +28,7 @@ use crate::model::setup::{Delivery, Dns, Settings, Setup, Token};
 use crate::status::FamilyState::{self, *};
 use crate::status::{CertificateState, DnsRole};
 
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const TRAEFIK: &str = "helmcharts/hepto-traefik";
 const CERT_MANAGER: &str = "helmcharts/hepto-cert-manager";
 const ISSUER: &str = "clusterissuers/hepto-acme";

@@ -153,16 +153,15 @@ fn removing_any_option_is_detected() {
     let text = render(&current());
     println!("{text}");
     let lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let released = parse(&lines);
-    assert_eq!(released, current());
-    for index in 0..lines.len() {
-        let mut shortened = lines.clone();
-        let removed = shortened.remove(index);
-        // If a command's line is removed, its forms are attributed to the previous command.
-        assert!(
-            !incompatibilities(&released, &parse(&shortened)).is_empty(),
-            "{removed}"
-        );
+    assert_eq!(parse(&lines), current());
+    for command in lines.chunk_by(|_, next| next.starts_with("  ")) {
+        let released = parse(command);
+        for index in 0..command.len() {
+            let mut shortened = command.to_vec();
+            let removed = shortened.remove(index);
+            let found = incompatibilities(&released, &parse(&shortened));
+            assert!(!found.is_empty(), "{removed}");
+        }
     }
 }
 
