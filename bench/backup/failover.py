@@ -13,7 +13,7 @@ TEST = ["cargo", "test", "--quiet", "--workspace", "--locked", "--test", "k3s", 
 def measure(program: Path, gigabytes: int) -> float:
     """Returns the downtime in seconds."""
     with tempfile.NamedTemporaryFile("r") as result:
-        settings = {"HEPTO_NODE": str(program), "HEPTO_STANDBY_GB": str(gigabytes), "HEPTO_STANDBY_RESULT": result.name}
+        settings = {"HEPTO_NODE": str(program), "HEPTO_PARAMS": f"standby-gb={gigabytes}", "HEPTO_OUTPUT": result.name}
         subprocess.run(TEST, env=os.environ | settings, check=True)
         return float(result.read())
 

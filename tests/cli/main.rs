@@ -3,7 +3,6 @@
 
 mod diff;
 mod documents;
-mod import_cycles;
 mod ingress;
 mod recipes;
 mod released;

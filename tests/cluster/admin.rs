@@ -5,7 +5,7 @@ mod limits;
 mod removal;
 mod tools;
 
-use hepto_tests::{Laptop, Node, NodeSpec, Router};
+use hepto_tests::{Laptop, Node, NodeSpec, Router, guide};
 
 use crate::check::time_until;
 use crate::cluster::{Cluster, install_images, with_k3s};
@@ -38,7 +38,7 @@ pub fn behind_cgnat(report: &mut Report) {
     start(&mut cluster, report);
     alice.enroll(cluster.master(), &["alice"]);
     tools::check_commands(&alice, report);
-    for row in selected_rows("HEPTO_ADMIN_ROWS", "tools,load,network,namespace,removal") {
+    for row in selected_rows("tools,load,network,namespace,removal") {
         match &*row {
             "tools" => tools::check(&alice, "mars", "a master behind CGNAT", report),
             "network" => limits::check_network(&cluster, &alice, report),
@@ -82,7 +82,11 @@ pub fn three_masters(report: &mut Report) {
         wait_for_diagnostic(mars, "W-ADMIN-SUSPENDED")
     });
     report.check("it learns of a removal before it serves again", || {
-        alice.run(&["admin", "remove", "bob"]).into_result()?;
+        let remove = guide::block("recover/compromise.md#stolen-laptop");
+        for command in remove.replace("alice", "bob").lines() {
+            let arguments: Vec<&str> = command.split(' ').skip(1).collect();
+            alice.run(&arguments).into_result()?;
+        }
         cluster.reconnect(mars);
         removal::only_one_returns(&cluster, "mars", &alice, &bob)
     });

@@ -70,7 +70,7 @@ pub fn check(report: &mut Report) {
     report.check(
         "with ServiceLB, Traefik's Service has every node's addresses, and each serves the site to another home",
         || {
-            let mut expected = Vec::from_iter(cluster.nodes.iter().flat_map(|node| node.spec.uplink));
+            let mut expected: Vec<_> = cluster.nodes.iter().flat_map(|node| node.spec.uplink).collect();
             expected.sort();
             wait_for_published(&cluster, |addresses| addresses == expected, fetch_page)
         },

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hepto_tests::Node;
 
@@ -24,7 +24,7 @@ const CAS: [&str; 5] = [
     "etcd/server-ca",
     "etcd/peer-ca",
 ];
-const DAY_SECONDS: u64 = 86_400;
+const DAY: Duration = Duration::from_hours(24);
 
 /// Runs all checks on a master and an agent.
 pub fn check(report: &mut Report) {
@@ -95,13 +95,15 @@ fn check_renewal(cluster: &Cluster, nodes: &[&Node], days: i32) -> Result<String
         if days > 0 && down > 1 {
             return Ok(Err(format!("{down} nodes are without k3s at once")));
         }
-        (restarted == nodes.len())
-            .then_some(Ok(()))
-            .ok_or_else(|| format!("{restarted} have restarted\n{}", cluster.logs()))
+        if restarted == nodes.len() {
+            Ok(Ok(()))
+        } else {
+            Err(format!("{restarted} have restarted\n{}", cluster.logs()))
+        }
     })?;
     outcome?;
     let took = start.elapsed().as_secs_f64();
-    let almost_a_year = (364 * DAY_SECONDS).to_string();
+    let almost_a_year = (364 * DAY).as_secs().to_string();
     for file in &files {
         inspect(text(file), &["-checkend", &almost_a_year])
             .map_err(|_| format!("{} was not renewed", file.display()))?;
@@ -130,9 +132,13 @@ fn reported_dates(master: &Node) -> Result<String, String> {
     let status = String::from_utf8_lossy(&master.cli(&["status"]).stdout).into_owned();
     let admin = date(text(&data_dir(master).join("server/tls/client-admin.crt")))?;
     let kubeconfig = run_cli(master, &["kubeconfig", "mars.example"])?;
-    (status.contains(&line) && kubeconfig.contains(&admin))
-        .then(|| format!("{line}; {kubeconfig}"))
-        .ok_or_else(|| format!("{line} and {admin} are not in {status} and {kubeconfig}"))
+    if status.contains(&line) && kubeconfig.contains(&admin) {
+        Ok(format!("{line}; {kubeconfig}"))
+    } else {
+        Err(format!(
+            "{line} and {admin} are not in {status} and {kubeconfig}"
+        ))
+    }
 }
 
 /// Lists every leaf certificate that k3s has written, independently of hepto-node's own list.

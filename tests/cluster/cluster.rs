@@ -54,7 +54,9 @@ impl Cluster {
         let layout: Vec<(u8, &str)> = (1..).zip(names.iter().copied()).collect();
         Cluster::with_layout(&layout, |_, mut spec| {
             spec.masters = masters.iter().map(|name| (*name).to_owned()).collect();
-            spec.anchors = Vec::from_iter((1..=3).map(|home| format!("2001:db8:77::1:{home}")));
+            spec.anchors = (1..=3)
+                .map(|home| format!("2001:db8:77::1:{home}"))
+                .collect();
             settings(spec)
         })
     }
@@ -187,9 +189,14 @@ impl Cluster {
             let left: Vec<String> = homes
                 .flat_map(|(home, before)| Inventory::of(home).added_since(before))
                 .collect();
-            left.is_empty()
-                .then(|| format!("stopped one after another in {:.1} s", took.as_secs_f64()))
-                .ok_or_else(|| left.join("\n"))
+            if left.is_empty() {
+                Ok(format!(
+                    "stopped one after another in {:.1} s",
+                    took.as_secs_f64()
+                ))
+            } else {
+                Err(left.join("\n"))
+            }
         });
     }
 
@@ -217,7 +224,7 @@ pub fn program_under_test() -> String {
 /// # Panics
 /// If the variable is not set.
 pub fn this_k3s() -> PathBuf {
-    program(K3S_ENV)
+    required_path(K3S_ENV)
 }
 
 /// Returns the path in `HEPTO_K3S_NEXT`.
@@ -225,14 +232,14 @@ pub fn this_k3s() -> PathBuf {
 /// # Panics
 /// If the variable is not set.
 pub fn next_k3s() -> PathBuf {
-    program(NEXT_K3S_ENV)
+    required_path(NEXT_K3S_ENV)
 }
 
-fn program(variable: &str) -> PathBuf {
-    let program = std::env::var_os(variable).unwrap_or_else(|| {
-        panic!("{variable} is not set: run `{K3S_ENV}=/usr/local/bin/k3s make test-k3s`")
-    });
-    program.into()
+fn required_path(variable: &str) -> PathBuf {
+    let Some(path) = std::env::var_os(variable) else {
+        panic!("{variable} is not set: run `make test-k3s`");
+    };
+    path.into()
 }
 
 /// Copies the image archives to k3s's airgap directory.
@@ -240,13 +247,9 @@ pub fn install_images(node: &Node) {
     node.claim();
     let images = data_dir(node).join("agent/images");
     fs::create_dir_all(&images).expect("create the airgap directory");
-    let own = std::env::var_os(TEST_IMAGES_ENV)
-        .unwrap_or_else(|| panic!("{TEST_IMAGES_ENV} is not set: run `make test-k3s`"));
-    let mut archives = vec![PathBuf::from(own)];
-    if let Some(more) = std::env::var_os(K3S_IMAGES_ENV) {
-        let entries = fs::read_dir(&more).expect("read the image directory");
-        archives.extend(entries.flatten().map(|entry| entry.path()));
-    }
+    let mut archives = vec![required_path(TEST_IMAGES_ENV)];
+    let entries = fs::read_dir(required_path(K3S_IMAGES_ENV)).expect("read the image directory");
+    archives.extend(entries.flatten().map(|entry| entry.path()));
     for archive in archives {
         let name = archive.file_name().expect("an archive has a name");
         fs::copy(&archive, images.join(name))

@@ -97,7 +97,9 @@ fn two_budgets(master: &Node, node: &Node) -> Result<String, String> {
     run_cli(node, &["uncordon"])?;
     let reason = format!("default/{guarded}: This pod has more than one PodDisruptionBudget");
     let is_reported = output.contains("E-DRAIN-LEFT") && output.contains(&reason);
-    (is_reported && remaining.contains(&guarded) && !remaining.contains(&plain))
-        .then(|| "E-DRAIN-LEFT names the pod and the reason".into())
-        .ok_or_else(|| format!("{output}\n{remaining}"))
+    if is_reported && remaining.contains(&guarded) && !remaining.contains(&plain) {
+        Ok("E-DRAIN-LEFT names the pod and the reason".into())
+    } else {
+        Err(format!("{output}\n{remaining}"))
+    }
 }

@@ -4,7 +4,7 @@ use hepto_tests::Node;
 use serde_json::{Value, json};
 
 use crate::check::{retry, wait_for};
-use crate::cluster::{Cluster, K3S_IMAGES_ENV};
+use crate::cluster::Cluster;
 use crate::objects::{elements, get};
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
@@ -14,9 +14,6 @@ const DEPLOYMENT: &str = "deployment/coredns";
 
 /// Runs all checks.
 pub fn check(cluster: &Cluster, report: &mut Report) {
-    if std::env::var_os(K3S_IMAGES_ENV).is_none() {
-        return report.skip("CoreDNS placement", &format!("{K3S_IMAGES_ENV} is not set"));
-    }
     report.check("each node has one CoreDNS pod", || {
         wait_for(|| check_one_per_node(cluster))
     });
@@ -61,9 +58,11 @@ fn check_one_per_node(cluster: &Cluster) -> Result<String, String> {
     let mut expected: Vec<&str> = cluster.nodes.iter().map(Node::name).collect();
     expected.sort_unstable();
     let nodes = ready_pods(cluster.master())?;
-    (nodes == expected)
-        .then(|| nodes.join(", "))
-        .ok_or_else(|| format!("the ready pods are on {nodes:?}"))
+    if nodes == expected {
+        Ok(nodes.join(", "))
+    } else {
+        Err(format!("the ready pods are on {nodes:?}"))
+    }
 }
 
 /// Returns the node of each ready CoreDNS pod that is not terminating, sorted.

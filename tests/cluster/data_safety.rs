@@ -18,10 +18,8 @@ use anyhow::{Context, Result};
 
 use crate::cluster::Cluster;
 use crate::replication::homes::{self, Provisioner};
-use crate::report::{Report, selected_rows};
+use crate::report::{ROWS_ENV, Report, selected_rows};
 
-/// Selects names from [`ROWS`]; see [`selected_rows`].
-const ROWS_ENV: &str = "HEPTO_DATA_SAFETY_ROWS";
 /// Timeout for all rows together.
 pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
@@ -97,9 +95,13 @@ pub fn check(report: &mut Report) {
     homes::wait_until_ready(&cluster);
     let names: Vec<_> = ROWS.iter().map(|row| row.name).collect();
     let names = names.join(",");
-    for name in selected_rows(ROWS_ENV, &names) {
+    for name in selected_rows(&names) {
         let row = ROWS.iter().find(|row| row.name == name);
-        report.scenario(row.map_or(name.as_str(), |row| row.expected), || {
+        let what = row.map_or(name.as_str(), |row| row.expected);
+        if name == "synapse" && !report.require_path(what, &name, rewind::IMAGES_ENV) {
+            continue;
+        }
+        report.scenario(what, || {
             let row = row.with_context(|| format!("{ROWS_ENV}: expected one of {names}"))?;
             (row.run)(&mut cluster)
         });

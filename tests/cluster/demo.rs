@@ -14,9 +14,7 @@ use crate::report::Report;
 /// Runs the demo, with the real delay of the notification.
 pub fn check(report: &mut Report) {
     let what = "the demo follows the notification, shows the data in another home, and cleans up";
-    let Some(k3s_images) = std::env::var_os(K3S_IMAGES_ENV) else {
-        return report.skip(what, &format!("{K3S_IMAGES_ENV} is not set"));
-    };
+    let k3s_images = std::env::var_os(K3S_IMAGES_ENV).expect(K3S_IMAGES_ENV);
     // Not in the test's tmpfs, which is too small.
     let scratch = tempfile::tempdir().expect("a temporary directory");
     let demo_files = tempfile::tempdir().expect("a temporary directory");
@@ -38,8 +36,11 @@ pub fn check(report: &mut Report) {
             "grumpy# hepto-node volume failover guestbook --yes",
         ];
         assert_contains(&outcome.stdout, &parts);
-        let lines = Vec::from_iter(outcome.stdout.lines());
-        let pages = Vec::from_iter(lines.iter().filter(|line| line.contains("Hello from")));
+        let lines: Vec<_> = outcome.stdout.lines().collect();
+        let pages: Vec<_> = lines
+            .iter()
+            .filter(|line| line.contains("Hello from"))
+            .collect();
         assert!(pages.len() == 2 && pages[0] == pages[1], "{pages:?}");
         let last_step = lines.iter().find(|line| line.starts_with("6. "));
         assert_lacks(last_step.expect("the last step"), &["happy"]);
@@ -55,7 +56,7 @@ pub fn check(report: &mut Report) {
 /// the archives there with the tests' own, which has the pause image.
 fn single_archive(directory: &Path, scratch: &Path) -> PathBuf {
     let entries = fs::read_dir(directory).expect("read the image directory");
-    let archives = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+    let archives: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
     let is_release = |path: &&PathBuf| path.to_string_lossy().contains("k3s-airgap-images");
     if let Some(release) = archives.iter().find(is_release) {
         return release.clone();
@@ -108,7 +109,7 @@ fn take_image_list(directory: &Path) -> Vec<Value> {
         json!({
             "RepoTags": [descriptor["annotations"]["io.containerd.image.name"]],
             "Config": blob(&manifest["config"]),
-            "Layers": Vec::from_iter(elements(&manifest["layers"]).map(blob)),
+            "Layers": elements(&manifest["layers"]).map(blob).collect::<Vec<_>>(),
         })
     };
     let index = index.expect("a Docker or OCI archive");

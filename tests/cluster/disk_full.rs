@@ -87,16 +87,22 @@ fn enable_limit(cluster: &mut Cluster) -> Result<String, String> {
 fn check_volume(node: &Node) -> Result<String, String> {
     let contents = node.exec(&["cat", &format!("{}/{VOLUME}", pods::DATA)])?;
     let limits = node.status()?["limits"]["disk_bytes"].to_string();
-    (contents == "kept").then_some(limits).ok_or(contents)
+    if contents == "kept" {
+        Ok(limits)
+    } else {
+        Err(contents)
+    }
 }
 
 fn check_capacity(node: &Node) -> Result<String, String> {
     let capacity = get(node, &format!("node {}", node.name()))?["status"]["capacity"].clone();
     let storage = capacity["ephemeral-storage"].as_str().unwrap_or_default();
     let kib: u64 = storage.trim_end_matches("Ki").parse().unwrap_or(u64::MAX);
-    (kib <= LIMIT / 1024)
-        .then(|| storage.to_owned())
-        .ok_or_else(|| capacity.to_string())
+    if kib <= LIMIT / 1024 {
+        Ok(storage.to_owned())
+    } else {
+        Err(capacity.to_string())
+    }
 }
 
 fn fill_disk(cluster: &Cluster) -> Result<String, String> {
@@ -108,9 +114,14 @@ fn fill_disk(cluster: &Cluster) -> Result<String, String> {
         let usage = fs::metadata(image(master)).map_err(|error| error.to_string())?;
         peak = peak.max(usage.blocks() * 512);
         let status = get(master, &format!("pod {FILLER}"))?["status"].clone();
-        (status["reason"] == "Evicted")
-            .then_some(())
-            .ok_or_else(|| format!("{status}\n{:?}", master.kubectl(&["get", "events"])))
+        if status["reason"] == "Evicted" {
+            Ok(())
+        } else {
+            Err(format!(
+                "{status}\n{:?}",
+                master.kubectl(&["get", "events"])
+            ))
+        }
     })?;
     if peak > LIMIT {
         return Err(format!("the image used {peak} bytes of the host's disk"));
@@ -127,9 +138,11 @@ fn check_space_released(node: &Node) -> Result<String, String> {
     let (usage, took) = retry(TIMEOUT, || {
         let usage = fs::metadata(image(node)).map_err(|error| error.to_string())?;
         let mebibytes = usage.blocks() / 2048;
-        (mebibytes < 512)
-            .then_some(mebibytes)
-            .ok_or_else(|| format!("{mebibytes} MiB"))
+        if mebibytes < 512 {
+            Ok(mebibytes)
+        } else {
+            Err(format!("{mebibytes} MiB"))
+        }
     })?;
     Ok(format!("{usage} MiB after {:.0} s", took.as_secs_f64()))
 }

@@ -178,7 +178,9 @@ fn keeps_reserve(node: &Node) -> Result<String, String> {
     })?;
     let log = node.kubectl(&["logs", "--tail=1", "critical-writer"])?;
     let problems = node.status()?["problems"].to_string();
-    (log.contains("no space left") && problems.contains("W-LIMITS-DISK-FULL"))
-        .then(|| format!("{reserve} of {total} reserved MiB are left"))
-        .ok_or_else(|| format!("{log}\n{problems}"))
+    if log.contains("no space left") && problems.contains("W-LIMITS-DISK-FULL") {
+        Ok(format!("{reserve} of {total} reserved MiB are left"))
+    } else {
+        Err(format!("{log}\n{problems}"))
+    }
 }

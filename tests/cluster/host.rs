@@ -109,10 +109,11 @@ pub fn secrets(cluster: &Cluster) -> Result<String, String> {
             leaks.push(format!("a log of {}", node.name()));
         }
     }
-    leaks
-        .is_empty()
-        .then(|| format!("searched for {} secrets", secrets.len()))
-        .ok_or_else(|| leaks.join(", "))
+    if leaks.is_empty() {
+        Ok(format!("searched for {} secrets", secrets.len()))
+    } else {
+        Err(leaks.join(", "))
+    }
 }
 
 fn storage(node: &Node) -> &Path {

@@ -24,7 +24,7 @@ use crate::traffic::{Meter, Source, Usage};
 
 /// Time for the startup activity to end. The datastore's first checkpoint is after five minutes.
 const SETTLE_TIME: Duration = Duration::from_secs(310);
-/// Long enough for every periodic Kubernetes task to run once. `HEPTO_CALM` can extend it.
+/// Long enough for every periodic Kubernetes task to run once. `idle-seconds` can extend it.
 const MIN_OBSERVATION: Duration = Duration::from_secs(300);
 /// An agent writes so little that its status history matters, which is saved every quarter hour.
 const MIN_AGENT_OBSERVATION: Duration = Duration::from_secs(900);
@@ -109,7 +109,7 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
             verdict(daily <= limit, seen)
         });
         let usage = usage[index].since(&usage_before[index]);
-        check_traffic(report, name, is_agent, &usage, seconds);
+        check_traffic(report, name, is_agent, &usage, end - start);
         check_memory(report, node, is_agent);
     }
     cluster.stop(report);
@@ -135,17 +135,14 @@ fn check_memory(report: &mut Report, node: &Node, is_agent: bool) {
     let seen = format!("{resident:.1} MiB resident, of which {anonymous:.1} MiB anonymous");
     let name = node.name();
     let what = format!("{name}: hepto-node's memory is under {limit} MiB");
-    if std::env::var_os(PROGRAM_ENV).is_some() {
+    if report.require_path(&what, "release-build", PROGRAM_ENV) {
         report.check(&what, || verdict(resident < limit, seen));
-    } else {
-        let reason = format!("{PROGRAM_ENV} names no release build; the debug build has {seen}");
-        report.skip(&what, &reason);
     }
 }
 
 /// Records a node's monthly traffic by source, and checks it against the limits.
-fn check_traffic(report: &mut Report, name: &str, is_agent: bool, usage: &Usage, seconds: u64) {
-    let monthly = |bytes: u64| (bytes * 30 * 86_400 / seconds) as f64 / 1e9;
+fn check_traffic(report: &mut Report, name: &str, is_agent: bool, usage: &Usage, period: Duration) {
+    let monthly = |bytes: u64| (bytes * 30 * 86_400 / period.as_secs()) as f64 / 1e9;
     let summarize = |sources: &[(Source, &str)]| {
         let part =
             |(source, label): &(Source, &str)| format!("{label} {:.2}", monthly(usage.of(*source)));
@@ -195,8 +192,11 @@ fn lease_writes(master: &Node) -> Result<String, String> {
         }
     }
     let total: f64 = rates.values().sum();
-    let parts = rates.iter().map(|(kind, rate)| format!("{kind} {rate:.1}"));
-    Ok(format!("{total:.1}: {}", Vec::from_iter(parts).join(", ")))
+    let parts: Vec<_> = rates
+        .iter()
+        .map(|(kind, rate)| format!("{kind} {rate:.1}"))
+        .collect();
+    Ok(format!("{total:.1}: {}", parts.join(", ")))
 }
 
 /// Returns the bytes written to the device so far. The seventh field counts 512-byte sectors

@@ -28,11 +28,9 @@ use self::streams::Streams;
 use self::visitor::Visitor;
 use crate::check::verdict;
 use crate::cluster::Cluster;
-use crate::report::{Report, selected_rows};
+use crate::report::{ROWS_ENV, Report, selected_rows};
 
 const APPROVED_LABEL: &str = "node-restriction.kubernetes.io/hepto-ingress";
-/// Selects scenarios for debugging: names from [`ROWS`]; see [`selected_rows`].
-const ROWS_ENV: &str = "HEPTO_INGRESS_ROWS";
 /// All scenarios, in an order in which each leaves the DNS record where the next needs it. The
 /// streams run from `streams` to `streams-end`, through mars to its own replica.
 const ROWS: &str = "streams,causes,pod-offline,partition,streams-end,master-offline,renewal,\
@@ -65,7 +63,7 @@ pub fn check_three_homes(report: &mut Report) {
 
     let mut streams = None;
     let mut is_router_broken = true;
-    for row in selected_rows(ROWS_ENV, ROWS) {
+    for row in selected_rows(ROWS) {
         if is_router_broken && !["streams", "causes"].contains(&row.as_str()) {
             causes::repair_router(&homes);
             is_router_broken = false;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Filter, Home, Node, NodeSpec, Router, SlowDisks, SlowLink, ensure};
+use hepto_tests::{Filter, Home, Node, NodeSpec, Router, SlowDisks, SlowLink, ensure, parameter};
 
 use crate::check::{retry, seconds, seconds_since, verdict, wait_for};
 use crate::cluster::{Cluster, check_same_cluster, cluster_id, this_k3s};
@@ -21,12 +21,8 @@ use crate::{TIMEOUT, certificates, pods, rollback};
 
 /// The masters, in the order of the config.
 pub const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
-/// Round-trip time between homes, unless `HEPTO_ROUND_TRIP` is set.
-const DEFAULT_ROUND_TRIP_MS: u64 = 100;
 /// fsync latency of a slow SD card.
 const SLOW_FSYNC: Duration = Duration::from_millis(50);
-/// Duration of the idle observation, unless `HEPTO_CALM` is set.
-const DEFAULT_OBSERVATION_SECS: u64 = 60;
 /// Time after which a k3s that cannot renew its leases has exited.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Duration of a home's outage.
@@ -130,10 +126,10 @@ pub fn check(report: &mut Report) {
         .map(|node| node.home().clone())
         .collect();
     let lab = &cluster.lab.internet;
-    let round_trip = env_number("HEPTO_ROUND_TRIP").unwrap_or(DEFAULT_ROUND_TRIP_MS);
+    let round_trip = Duration::from_millis(parameter("round-trip-ms", 100));
     for home in &homes {
         // Each packet crosses the uplinks of two homes.
-        SlowLink::insert(lab, home, Duration::from_millis(round_trip) / 4);
+        SlowLink::insert(lab, home, round_trip / 4);
     }
     let filters: Vec<[Filter<'_>; 2]> = homes
         .iter()
@@ -148,7 +144,7 @@ pub fn check(report: &mut Report) {
     cluster.nodes.iter_mut().for_each(Node::start);
     cluster.wait_until_ready();
     let took = start.elapsed().as_secs_f64();
-    let what = format!("from start to three ready masters, {round_trip} ms from one another");
+    let what = format!("from start to three ready masters, {round_trip:?} from one another");
     report.record(&what, &format!("{took:.1} s"));
     report.check("they form one cluster, and each serves its API", || {
         cluster_id(&cluster.nodes)
@@ -211,16 +207,7 @@ fn check_remote_kubectl(cluster: &Cluster) -> Result<String, String> {
 
 /// Returns the duration of the idle observation.
 pub fn observation_period() -> Duration {
-    Duration::from_secs(env_number("HEPTO_CALM").unwrap_or(DEFAULT_OBSERVATION_SECS))
-}
-
-/// Parses an environment variable as a number, if it is set.
-pub fn env_number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok();
-    text.map(|text| {
-        text.parse()
-            .unwrap_or_else(|_| panic!("{variable} must be a number"))
-    })
+    Duration::from_secs(parameter("idle-seconds", 60))
 }
 
 /// Observes the idle cluster. No election may occur.

@@ -100,9 +100,14 @@ fn rotate_keys(
             .iter()
             .all(|token| *token == current[0] && *token != before[0]);
         let mut masters = masters.iter().map(|position| &cluster.nodes[*position]);
-        (are_new && masters.all(|node| is_ready(node) == Ok(true)))
-            .then_some(())
-            .ok_or_else(|| format!("not all masters have a new token\n{}", cluster.logs()))
+        if are_new && masters.all(|node| is_ready(node) == Ok(true)) {
+            Ok(())
+        } else {
+            Err(format!(
+                "not all masters have a new token\n{}",
+                cluster.logs()
+            ))
+        }
     })?;
     assert_undisturbed(cluster, pod_states)?;
     Ok(format!("after {:.0} s", took.as_secs_f64()))
@@ -173,24 +178,24 @@ fn change_masters(
             .filter(|node| data_dir(node).join("server").exists())
             .map(Node::name)
             .collect();
-        (found == expected && servers.is_empty())
-            .then_some(())
-            .ok_or_else(|| {
-                let statuses = cluster.nodes.iter().map(|node| match node.status() {
-                    Ok(status) => format!(
-                        "{}: {} {}\n",
-                        node.name(),
-                        status["k3s"],
-                        status["problems"]
-                    ),
-                    Err(error) => error,
-                });
-                let statuses: String = statuses.collect();
-                format!(
-                    "{found:?} are members, {servers:?} servers\n{statuses}{}",
-                    cluster.logs()
-                )
-            })
+        if found == expected && servers.is_empty() {
+            Ok(())
+        } else {
+            let statuses = cluster.nodes.iter().map(|node| match node.status() {
+                Ok(status) => format!(
+                    "{}: {} {}\n",
+                    node.name(),
+                    status["k3s"],
+                    status["problems"]
+                ),
+                Err(error) => error,
+            });
+            let statuses: String = statuses.collect();
+            Err(format!(
+                "{found:?} are members, {servers:?} servers\n{statuses}{}",
+                cluster.logs()
+            ))
+        }
     })?;
     let took = start.elapsed().as_secs_f64();
     cluster.wait_for_ready_status();
@@ -251,10 +256,11 @@ fn upgrade(
             .collect::<Result<_, _>>()?;
         let is_new = |(k3s, before): (&Value, &i32)| k3s["pid"] != *before;
         // A k3s that was just adopted is not reported as ready yet, although it is up.
-        let numbered = states.iter().zip(&before).enumerate();
-        let down = numbered.filter(|(_, it)| is_new(*it) && it.0["ready"] == false);
-        let down = down.map(|(index, _)| index);
-        let mut down: Vec<usize> = down.collect();
+        let is_down = |index: &usize| {
+            let k3s = &states[*index];
+            is_new((k3s, &before[*index])) && k3s["ready"] == false
+        };
+        let mut down: Vec<usize> = (0..states.len()).filter(is_down).collect();
         match first {
             None => {
                 first = down.first().map(|index| (*index, Instant::now()));
@@ -274,7 +280,11 @@ fn upgrade(
         let mut details = states.iter().map(|k3s| k3s["detail"].to_string());
         waited |= details.any(|detail| detail.contains("its turn"));
         let all = states.iter().zip(&before).all(is_new) && down == 0;
-        all.then_some(Ok(())).ok_or_else(|| format!("{states:?}"))
+        if all {
+            Ok(Ok(()))
+        } else {
+            Err(format!("{states:?}"))
+        }
     })?;
     outcome.0?;
     let took = start.elapsed().as_secs_f64();

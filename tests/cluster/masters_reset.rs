@@ -3,17 +3,17 @@
 use std::fs;
 use std::time::Instant;
 
-use hepto_tests::{Node, ensure, isolated_for};
+use hepto_tests::{Node, ensure, guide, isolated_for};
 
 use crate::check::{retry, seconds_since, wait_for};
-use crate::cluster::{Cluster, check_same_cluster, cluster_id, ready_nodes};
+use crate::cluster::{Cluster, check_same_cluster, cluster_id, install_images, ready_nodes};
 use crate::ingress::takeover::snapshots;
 use crate::node::{
-    data_dir, generate_operator_key, restore_master, run_cli, run_with_config, set_masters, stop,
-    take_master_snapshot, wait_for_master_snapshot_copies, wait_for_state,
+    data_dir, generate_operator_key, run_cli, set_masters, stop, take_master_snapshot,
+    wait_for_master_snapshot_copies, wait_for_state,
 };
 use crate::report::Report;
-use crate::{TEST_TIMEOUT, TIMEOUT, pods};
+use crate::{TEST_TIMEOUT, TIMEOUT, guides, pods};
 
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 const AGENT: &str = "ceres";
@@ -64,13 +64,15 @@ fn wait_all_ready(cluster: &Cluster) -> Result<String, String> {
     for master in &cluster.nodes[..3] {
         retry(2 * TIMEOUT, || {
             let ready = ready_nodes(master)?;
-            (ready.len() == 4).then_some(()).ok_or_else(|| {
-                format!(
+            if ready.len() == 4 {
+                Ok(())
+            } else {
+                Err(format!(
                     "Ready nodes on {}: {ready:?}\n{}",
                     master.name(),
                     cluster.logs()
-                )
-            })
+                ))
+            }
         })?;
     }
     cluster.wait_for_ready_status();
@@ -102,19 +104,27 @@ fn restore_first_master(cluster: &mut Cluster) -> Result<String, String> {
     let before = cluster_id(&cluster.nodes[..3])?;
     cluster.nodes[..3].iter_mut().try_for_each(stop)?;
     let path = cluster.lab.directory.join("mars.age");
-    restore_master(cluster.master(), &path, &["--force"])?;
+    let mars = cluster.master();
+    fs::remove_dir_all(mars.spec.storage.join(mars.name())).map_err(|error| error.to_string())?;
+    for block in guide::all_blocks("recover/lost-node.md#restore-the-master") {
+        let script = block.replace("grumpy.age", &path.to_string_lossy());
+        guides::run_as(mars, "grumpy", &script).map_err(|error| error.to_string())?;
+    }
+    install_images(mars);
     let start = Instant::now();
     cluster.nodes[..3].iter_mut().for_each(Node::start);
     retry(2 * TIMEOUT, || {
         let archived = cluster.nodes[1..3]
             .iter()
             .filter(|master| has_archived_datastore(master));
-        (archived.count() == 2).then_some(()).ok_or_else(|| {
-            format!(
+        if archived.count() == 2 {
+            Ok(())
+        } else {
+            Err(format!(
                 "the other masters still use their old datastores\n{}",
                 cluster.logs()
-            )
-        })
+            ))
+        }
     })?;
     wait_all_ready(cluster)?;
     let took = start.elapsed().as_secs_f64();
@@ -156,12 +166,15 @@ fn recover_alone(cluster: &Cluster) -> Result<String, String> {
         cluster.disconnect(other);
     }
     let start = Instant::now();
+    let section = "recover/lost-node.md#recover-from-a-lost-quorum";
+    let run = |command: &str| guides::run(mars, command).map_err(|error| error.to_string());
+    let recover = guide::command(section, "master recover") + " --yes";
     // `recover` is refused while the outage may still be transient.
-    wait_for(|| run_with_config(mars, &["recover", "--yes"]))?;
+    wait_for(|| run(&recover))?;
     let recovered = start.elapsed();
     wait_for(|| mars.kubectl(&["create", "configmap", "alone", "--request-timeout=5s"]))?;
     let written = start.elapsed();
-    wait_for_state(mars, "ready");
+    run(&guide::command(section, "wait"))?;
     for other in others {
         cluster.reconnect(other);
     }

@@ -13,11 +13,9 @@ use serde_json::Value;
 use crate::check::{eventually, retry};
 use crate::gitea::{DATABASE, FILES, Gitea};
 use crate::replication::homes::{self, Provisioner};
-use crate::report::{Report, selected_rows};
+use crate::report::{ROWS_ENV, Report, selected_rows};
 use crate::terminal;
 
-/// Selects names from [`ROWS`]; see [`selected_rows`].
-const ROWS_ENV: &str = "HEPTO_MONITORING_ROWS";
 const MINUTE: Duration = Duration::from_secs(60);
 
 type Scenario = fn(&Gitea, &Webhook) -> Result<()>;
@@ -78,7 +76,7 @@ pub fn check(report: &mut Report) {
         terminal::try_run(gitea.master(), &command)?.require(0, &["Senders: mars, pluto"])?;
         expect_one(&webhook, MINUTE, &["Test message from mars"])
     });
-    for row in selected_rows(ROWS_ENV, &ROWS.map(|(name, ..)| name).join(",")) {
+    for row in selected_rows(&ROWS.map(|(name, ..)| name).join(",")) {
         let (_, what, run) = ROWS.iter().find(|(name, ..)| *name == row).expect(ROWS_ENV);
         report.step(what, || run(&gitea, &webhook));
     }

@@ -275,10 +275,11 @@ fn schedulable(cluster: &Cluster) -> Result<String, String> {
         .filter(|node| node["spec"]["unschedulable"] == true)
         .map(|node| &node["metadata"]["name"])
         .collect();
-    cordoned
-        .is_empty()
-        .then(|| "no node is cordoned".to_owned())
-        .ok_or_else(|| format!("cordoned nodes: {cordoned:?}"))
+    if cordoned.is_empty() {
+        Ok("no node is cordoned".to_owned())
+    } else {
+        Err(format!("cordoned nodes: {cordoned:?}"))
+    }
 }
 
 /// Starts the old master, which has the same identity, keys and datastore as the new one.
@@ -288,9 +289,11 @@ fn start_old_master(cluster: &Cluster, old: &mut Node) -> Result<String, String>
     let result = start_replaced_node(old)?;
     assert_undisturbed(cluster, &pod_states)?;
     let current = k3s_pids(&cluster.nodes)?;
-    (current == before)
-        .then_some(result)
-        .ok_or_else(|| format!("k3s was {before:?} and is {current:?}"))
+    if current == before {
+        Ok(result)
+    } else {
+        Err(format!("k3s was {before:?} and is {current:?}"))
+    }
 }
 
 /// Starts a node that now runs on another machine, and checks that it exits for that reason.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 /// Runs `kubectl` with space-separated arguments.
 pub fn kubectl(master: &Node, arguments: &str) -> Result<String, String> {
-    master.kubectl(&Vec::from_iter(arguments.split(' ')))
+    master.kubectl(&arguments.split(' ').collect::<Vec<_>>())
 }
 
 /// Runs `kubectl get` with space-separated arguments, and parses the object or list.

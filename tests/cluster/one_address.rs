@@ -39,9 +39,11 @@ pub fn check(report: &mut Report) {
     report.check("the server relays between the homes", || {
         let peers = cluster.nodes[1].peers()?;
         let is_relayed = peers.iter().any(|peer| peer["relay"] == "mars");
-        is_relayed
-            .then(|| "yes".to_owned())
-            .ok_or(format!("{peers:?}"))
+        if is_relayed {
+            Ok("yes".to_owned())
+        } else {
+            Err(format!("{peers:?}"))
+        }
     });
     report.check(
         "a NodePort in network.open is published on the server's address",
@@ -57,8 +59,10 @@ pub fn check(report: &mut Report) {
     cluster.stop(report);
     report.check("nothing is left on the server", || {
         let left = Inventory::of(&server.home).added_since(&before);
-        left.is_empty()
-            .then(|| "nothing".to_owned())
-            .ok_or(left.join("\n"))
+        if left.is_empty() {
+            Ok("nothing".to_owned())
+        } else {
+            Err(left.join("\n"))
+        }
     });
 }

@@ -170,12 +170,14 @@ pub fn of_app(master: &Node, app: &str) -> Result<Vec<PodState>, String> {
 fn parse_state(pod: &Value) -> PodState {
     let container = &pod["status"]["containerStatuses"][0];
     let running = container["state"]["running"].is_object();
-    let addresses = elements(&pod["status"]["podIPs"]);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut addresses: Vec<IpAddr> = addresses
-        .filter(|_| running)
-        .filter_map(|address| address["ip"].as_str()?.parse().ok())
-        .collect();
+    let mut addresses: Vec<IpAddr> = if running {
+        elements(&pod["status"]["podIPs"])
+            .filter_map(|address| address["ip"].as_str()?.parse().ok())
+            .collect()
+    } else {
+        Vec::new()
+    };
     addresses.sort();
     PodState {
         name: text(&pod["metadata"]["name"]),

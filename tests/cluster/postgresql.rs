@@ -13,17 +13,15 @@ use anyhow::{Context, Result};
 use hepto_tests::{Node, NodeSpec, SlowLink};
 
 use self::database::Database;
-use crate::cluster::{Cluster, K3S_IMAGES_ENV};
+use crate::cluster::Cluster;
 use crate::node::data_dir;
 use crate::replication::homes;
-use crate::report::{Report, selected_rows};
+use crate::report::{ROWS_ENV, Report, selected_rows};
 
 /// A directory with the operator's binary `manager`, and its manifest.
 const OPERATOR_ENV: &str = "HEPTO_CNPG";
 /// A directory with the archives of `postgresql/images.sh`.
 const IMAGES_ENV: &str = "HEPTO_CNPG_IMAGES";
-/// Selects names from [`ROWS`]; see [`selected_rows`].
-const ROWS_ENV: &str = "HEPTO_POSTGRESQL_ROWS";
 pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 /// An agent in a fourth home. It starts when a row needs it.
@@ -106,11 +104,8 @@ const ROWS: [(&str, &str, Scenario); 13] = [
 
 /// Runs the selected rows.
 pub fn check(report: &mut Report) {
-    if let Some(name) = [OPERATOR_ENV, K3S_IMAGES_ENV]
-        .into_iter()
-        .find(|name| std::env::var_os(name).is_none())
-    {
-        return report.skip("PostgreSQL in three homes", &format!("{name} is not set"));
+    if !report.require_path("PostgreSQL in three homes", "cnpg", OPERATOR_ENV) {
+        return;
     }
     let mut cluster = create();
     let spare = cluster.nodes.pop();
@@ -119,7 +114,7 @@ pub fn check(report: &mut Report) {
     homes::wait_until_ready(&cluster);
     let mut database = Database::install(&mut cluster, spare).expect("install the database");
     let names = ROWS.map(|(name, ..)| name).join(",");
-    for row in selected_rows(ROWS_ENV, &names) {
+    for row in selected_rows(&names) {
         let found = ROWS.iter().find(|(name, ..)| *name == row);
         let (_, what, scenario) =
             found.unwrap_or_else(|| panic!("{ROWS_ENV}: expected one of {names}"));
@@ -137,7 +132,9 @@ pub fn check(report: &mut Report) {
 fn create() -> Cluster {
     let settings = |mut spec: NodeSpec| {
         spec.masters = MASTERS.map(str::to_owned).into();
-        spec.anchors = Vec::from_iter((1..=3).map(|home| format!("2001:db8:77::1:{home}")));
+        spec.anchors = (1..=3)
+            .map(|home| format!("2001:db8:77::1:{home}"))
+            .collect();
         spec.with("backup", "space = \"8G\"")
     };
     let mut cluster = homes::create(homes::Provisioner::EnabledWithDns, settings);

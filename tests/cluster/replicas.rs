@@ -13,8 +13,8 @@ use crate::objects::{deployment_of, get};
 use crate::pods::{self, PodState};
 use crate::report::Report;
 
-/// The guide whose examples are tested.
-const GUIDE: &str = include_str!("../../docs/guide/applications.md");
+const SPREAD_PATCH: &str = include_str!("../../examples/spread-replicas.yaml");
+const LATENCY_PATCH: &str = include_str!("../../examples/near-a-node.yaml");
 /// The application in the guide's examples.
 const APP: &str = "blog";
 /// Applications with two replicas and no scheduling constraints.
@@ -67,7 +67,7 @@ pub fn check(report: &mut Report) {
             let mut before = wait_for_replicas(master, APP, &[])?;
             let mut homes = Vec::new();
             for version in 1..=3 {
-                patch(master, "topologySpreadConstraints")?;
+                patch(master, SPREAD_PATCH)?;
                 let label = format!("{{\"spec\":{{\"template\":{{\"metadata\":{{\"labels\":{{\"version\":\"{version}\"}}}}}}}}}}");
                 master.kubectl(&["patch", "deployment", APP, "--patch", &label])?;
                 homes.push(check_spread(master, APP, &before)?);
@@ -86,7 +86,7 @@ pub fn check(report: &mut Report) {
     report.check("the guide's example schedules pods near a node", || {
         wait_for(|| check_latency_labels(master))?;
         let before = wait_for_replicas(master, APP, &[])?;
-        patch(master, "round-trip-ms")?;
+        patch(master, LATENCY_PATCH)?;
         check_spread(master, APP, &before)
     });
     report.check(
@@ -154,8 +154,10 @@ fn check_zone_hints(master: &Node) -> Result<String, String> {
     let home = |endpoint: &Value| {
         let zone = &endpoint["zone"];
         let hint = &endpoint["hints"]["forZones"][0]["name"];
-        let zone = zone.as_str().filter(|_| hint == zone);
-        zone.map(str::to_owned)
+        if hint != zone {
+            return None;
+        }
+        zone.as_str().map(str::to_owned)
     };
     let homes: Option<Vec<String>> = endpoints.iter().map(home).collect();
     let homes = homes.filter(|homes| homes.len() == 2 && homes[0] != homes[1]);
@@ -164,13 +166,8 @@ fn check_zone_hints(master: &Node) -> Result<String, String> {
         .ok_or_else(|| slices.to_string())
 }
 
-/// Patches the application with the guide's example that contains `word`. The master replaces
-/// `grumpy` in it.
-fn patch(master: &Node, word: &str) -> Result<String, String> {
-    let examples = GUIDE.split("```yaml\n").skip(1);
-    let mut examples = examples.filter_map(|text| text.split("```").next());
-    let example = examples.find(|text| text.contains(word));
-    let example = example.ok_or(format!("the guide has no example with {word}"))?;
+/// Patches the application with an example. The master replaces `grumpy` in it.
+fn patch(master: &Node, example: &str) -> Result<String, String> {
     let example = example.replace("grumpy", master.name());
     let file = pods::write_file(master, "patch.yaml", &example)?;
     master.kubectl(&["patch", "deployment", APP, "--patch-file", &file])

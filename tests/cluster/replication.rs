@@ -1,8 +1,7 @@
 //! Backups, switchover and failover of PostgreSQL and SQLite under writes, between three homes with
 //! a round-trip time of 40 ms and an upload rate of 20 Mbit/s.
 //!
-//! For a quick trial, `HEPTO_DATABASE_MB` (200), `HEPTO_FILES` (20,000), `HEPTO_TOTAL_MB` (1,000, in
-//! the switchover and failover) and `HEPTO_SNAPSHOTS` (100) reduce the sizes.
+//! For a quick trial, reduce the sizes with `HEPTO_PARAMS`.
 
 pub mod automatic;
 mod database;

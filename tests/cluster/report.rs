@@ -5,24 +5,36 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use hepto_tests::isolated_for;
 
 use crate::check::seconds_since;
 
 /// Directory for the rows of the report in `target/cluster-test*.md`. If it is unset, no rows are
 /// written.
-const RESULT_DIR_ENV: &str = "HEPTO_CLUSTER_RESULT";
+const RESULT_DIR_ENV: &str = "HEPTO_OUTPUT";
 
-/// Returns the names in an environment variable, or else in `all`, separated by commas. An absolute
-/// path names a FIFO instead, from which the running cluster takes one name per line.
-pub fn selected_rows(variable: &str, all: &str) -> Box<dyn Iterator<Item = String>> {
-    let rows = std::env::var(variable).unwrap_or_else(|_| all.to_owned());
+/// Selects the scenarios of a test; see [`selected_rows`].
+pub const ROWS_ENV: &str = "HEPTO_ROWS";
+/// The prerequisites that the caller does without, separated by spaces.
+const EXCLUDE_ENV: &str = "EXCLUDE";
+
+/// Returns the names in [`ROWS_ENV`], or else in `all`, separated by commas. An absolute path names
+/// a FIFO instead, from which the running cluster takes one name per line.
+pub fn selected_rows(all: &str) -> Box<dyn Iterator<Item = String>> {
+    let rows = std::env::var(ROWS_ENV).unwrap_or_else(|_| all.to_owned());
     if rows.starts_with('/') {
         let fifo = File::open(&rows).unwrap_or_else(|error| panic!("{rows}: {error}"));
         return Box::new(BufReader::new(fifo).lines().map_while(Result::ok));
     }
     let rows: Vec<String> = rows.split(',').map(str::to_owned).collect();
     Box::new(rows.into_iter())
+}
+
+/// Runs the checks of a test in isolation, and reports them under `title`.
+pub fn run(title: &'static str, timeout: Duration, checks: impl FnOnce(&mut Report)) {
+    isolated_for(timeout, || Report::new(title).run(checks));
 }
 
 /// The checks of one test.
@@ -81,11 +93,27 @@ impl Report {
         self.rows.push((what.to_owned(), observed));
     }
 
-    /// Records a check that cannot run. `scripts/cluster.sh` counts these rows.
-    pub fn skip(&mut self, what: &str, reason: &str) {
-        println!("SKIPPED {what}: {reason}");
-        let result = format!("SKIPPED: {reason}");
-        self.rows.push((what.to_owned(), result));
+    /// Returns whether the check `what` can run. If the caller has excluded its prerequisite, this
+    /// records a row that says so. Otherwise, a prerequisite that is not available fails the test.
+    pub fn require(&mut self, what: &str, prerequisite: &str, is_available: bool) -> bool {
+        let excluded = std::env::var(EXCLUDE_ENV).unwrap_or_default();
+        if excluded.split_whitespace().any(|name| name == prerequisite) {
+            println!("EXCLUDED {what}: {prerequisite}");
+            self.rows
+                .push((what.to_owned(), format!("EXCLUDED: {prerequisite}")));
+            return false;
+        }
+        if !is_available {
+            let fix = format!("see docs/development/cluster-tests.md, or add it to {EXCLUDE_ENV}");
+            self.check(what, || Err(format!("{prerequisite} is missing; {fix}")));
+        }
+        is_available
+    }
+
+    /// Like [`Report::require`], for a prerequisite whose path is in an environment variable.
+    pub fn require_path(&mut self, what: &str, prerequisite: &str, variable: &str) -> bool {
+        let exists = std::env::var_os(variable).is_some_and(|path| Path::new(&path).exists());
+        self.require(what, prerequisite, exists)
     }
 
     /// Runs the checks of a test, and writes their rows.

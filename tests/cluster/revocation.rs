@@ -3,15 +3,15 @@
 use std::fs;
 use std::time::Instant;
 
-use hepto_tests::ensure;
+use hepto_tests::{Node, ensure, guide};
 use serde_json::{Value, json};
 
 use crate::check::{retry, retry_or_panic, seconds_since, time_until, wait_for};
 use crate::cluster::{Cluster, install_images};
-use crate::node::{agent_token, is_ready, k3s_pid, run_confirmed, run_with_config, wait_for_state};
+use crate::node::{agent_token, is_ready, k3s_pid, run_with_config, wait_for_state};
 use crate::objects::{elements, get, kubectl};
 use crate::report::Report;
-use crate::{TIMEOUT, pods};
+use crate::{TIMEOUT, guides, pods};
 
 /// The Secret in which k3s stores the agent's node password.
 const PASSWORD_SECRET: &str = "venus.node-password.k3s";
@@ -23,7 +23,10 @@ pub fn check(report: &mut Report) {
     pods::create(cluster.master(), &[stateful_set()]);
     retry_or_panic("its pod runs on venus", || runs_on(&cluster, "venus"));
     report.check("a revoked node is removed from Kubernetes", || {
-        run_confirmed(cluster.master(), &["node", "revoke", "venus"])?;
+        confirm(
+            cluster.master(),
+            &guide::block("recover/lost-node.md#remove-a-node-that-will-not-return"),
+        )?;
         time_until(|| {
             let nodes = get(cluster.master(), "nodes")?;
             let names: Vec<&Value> = elements(&nodes["items"])
@@ -49,20 +52,24 @@ pub fn check(report: &mut Report) {
     report.check("a machine with a new disk is accepted and joins", || {
         let venus = &mut cluster.nodes[1];
         venus.stop(TIMEOUT);
-        let mut marker = venus.config.clone().into_os_string();
-        marker.push(".identity");
-        fs::remove_dir_all(venus.spec.storage.join("venus"))
-            .and_then(|()| fs::remove_file(marker))
-            .map_err(|error| error.to_string())?;
+        fs::remove_dir_all(venus.spec.storage.join("venus")).map_err(|error| error.to_string())?;
+        let [reset, accept] = guide::blocks("recover/lost-node.md#a-node-lost-its-disk");
+        guides::run_as(venus, "happy", &reset).map_err(|error| error.to_string())?;
         install_images(venus);
         venus.start();
         // Wait for the new identity: the old one has also requested to join.
         wait_for(|| is_pending(&cluster))?;
-        run_confirmed(cluster.master(), &["node", "accept", "venus"])?;
+        confirm(cluster.master(), &accept)?;
         time_until(|| cluster.check_nodes_ready())
     });
     check_key_rotation(&cluster, report);
     cluster.stop(report);
+}
+
+/// Runs a block of a guide, in which `happy` is the agent, and confirms its last command.
+fn confirm(master: &Node, block: &str) -> Result<String, String> {
+    let script = format!("{} --yes", block.replace("happy", "venus"));
+    guides::run(master, &script).map_err(|error| error.to_string())
 }
 
 /// Rotates the overlay key, which also changes the agent token.
@@ -74,15 +81,23 @@ fn check_key_rotation(cluster: &Cluster, report: &mut Report) {
         "rotating the overlay key changes the agent token; the agent's k3s keeps running",
         || {
             let before = (agent_token(master)?, k3s_pid(agent)?);
-            run_confirmed(master, &["keys", "rotate"])?;
+            confirm(
+                master,
+                &guide::block("recover/compromise.md#rotate-the-overlay-key"),
+            )?;
             let (_, took) = retry(TIMEOUT, || {
                 let is_new = agent_token(master)? != before.0;
                 ensure(is_new && is_ready(master)?, "not ready with a new token")
             })?;
             let is_unchanged = k3s_pid(agent)? == before.1;
-            is_unchanged
-                .then(|| format!("the master is ready after {:.0} s", took.as_secs_f64()))
-                .ok_or("the agent's k3s was restarted".into())
+            if is_unchanged {
+                Ok(format!(
+                    "the master is ready after {:.0} s",
+                    took.as_secs_f64()
+                ))
+            } else {
+                Err("the agent's k3s was restarted".into())
+            }
         },
     );
     report.check(

@@ -26,9 +26,11 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
         "the cluster version in the database is the one that etcd logs",
         || {
             let logged = format!("\"cluster-version\":\"{version}\"");
-            (k3s_log(pluto).contains(&logged))
-                .then(|| version.to_string())
-                .ok_or_else(|| format!("etcd has not logged {logged}"))
+            if k3s_log(pluto).contains(&logged) {
+                Ok(version.to_string())
+            } else {
+                Err(format!("etcd has not logged {logged}"))
+            }
         },
     );
     let script = cluster.lab.directory.join("new-k3s");
@@ -41,9 +43,11 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
             set_config(pluto, "k3s", "binary", &format!("{script:?}"))?;
             run_cli(pluto, &["reload"])?;
             let what = wait_for_diagnostic(pluto, "E-K3S-ROLLBACK")?;
-            (before > 0 && starts() == before)
-                .then_some(what)
-                .ok_or_else(|| format!("{before} starts, then {}", starts()))
+            if before > 0 && starts() == before {
+                Ok(what)
+            } else {
+                Err(format!("{before} starts, then {}", starts()))
+            }
         },
     );
     report.check(
@@ -52,9 +56,11 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
             set_config(pluto, "k3s", "binary", &format!("{:?}", this_k3s()))?;
             run_cli(pluto, &["reload"])?;
             let what = wait_for_diagnostic(pluto, "E-K3S-UPGRADE")?;
-            (what.contains("etcd is older"))
-                .then(|| what.clone())
-                .ok_or_else(|| format!("{what}\n{}", cluster.logs()))
+            if what.contains("etcd is older") {
+                Ok(what)
+            } else {
+                Err(format!("{what}\n{}", cluster.logs()))
+            }
         },
     );
 }

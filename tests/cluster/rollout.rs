@@ -89,7 +89,7 @@ fn check(report: &mut Report) {
             json!([{ "key": "node.kubernetes.io/unreachable", "operator": "Exists" }]);
         pod
     };
-    pods::create(master, &Vec::from_iter(cluster.nodes.iter().map(pod)));
+    pods::create(master, &cluster.nodes.iter().map(pod).collect::<Vec<_>>());
     wait_for(|| kubectl(master, "wait --for=condition=Ready pods --all")).expect("the pods start");
     let before = pods::list(master).expect("the pods");
     let containers = gitea.kubectl(LIST_CONTAINERS).expect("the containers");
@@ -145,11 +145,10 @@ fn check(report: &mut Report) {
         gitea.push("after-upgrade")?;
         eventually(|| gitea.check())
     });
-    if old.split('.').nth(1) == new.split('.').nth(1) {
-        report.skip(
-            "an upgrade between minor versions",
-            "HEPTO_K3S_NEXT has the same one",
-        );
+    let what = "an upgrade between minor versions";
+    let minor_differs = old.split('.').nth(1) != new.split('.').nth(1);
+    if report.require(what, "k3s-next", minor_differs) {
+        report.record(what, &format!("{old} to {new}"));
     }
     drop(laptop);
     gitea.cluster.stop(report);

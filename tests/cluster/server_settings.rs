@@ -56,9 +56,11 @@ pub fn check(report: &mut Report) {
 fn traefik(master: &Node) -> Result<String, String> {
     let chart = get(master, "-n kube-system helmchart traefik")?;
     let metadata = &chart["metadata"];
-    (metadata["deletionTimestamp"].is_null())
-        .then(|| metadata["uid"].to_string())
-        .ok_or_else(|| "Traefik is being deleted".to_owned())
+    if metadata["deletionTimestamp"].is_null() {
+        Ok(metadata["uid"].to_string())
+    } else {
+        Err("Traefik is being deleted".to_owned())
+    }
 }
 
 fn check_promotion_refused(cluster: &Cluster) -> Result<String, String> {
@@ -100,10 +102,10 @@ fn check_setting_held(master: &Node) -> Result<String, String> {
         let warning = elements(&status["problems"])
             .find(|problem| problem["code"] == "W-K3S-SERVER-SETTINGS");
         let has_restarted = status["k3s"]["pid"] != before && status["k3s"]["ready"] == true;
-        let warning = warning.filter(|_| has_restarted);
-        warning
-            .map(|problem| problem["what"].to_string())
-            .ok_or_else(|| format!("{} {}", status["k3s"], status["problems"]))
+        match warning {
+            Some(problem) if has_restarted => Ok(problem["what"].to_string()),
+            _ => Err(format!("{} {}", status["k3s"], status["problems"])),
+        }
     })?;
     set_config(
         master,

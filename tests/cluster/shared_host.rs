@@ -31,9 +31,11 @@ pub fn check(report: &mut Report) {
     for node in &cluster.nodes {
         retry_or_panic("both are Ready", || {
             let ready = ready_nodes(node)?;
-            (ready == ["mars"])
-                .then_some(())
-                .ok_or_else(|| format!("Ready nodes: {ready:?}\n{}", k3s_log_tail(node)))
+            if ready == ["mars"] {
+                Ok(())
+            } else {
+                Err(format!("Ready nodes: {ready:?}\n{}", k3s_log_tail(node)))
+            }
         });
         pods::create(node, &[pods::pod("mars", Some(8081))]);
     }
@@ -77,9 +79,11 @@ pub fn check(report: &mut Report) {
     report.check("nothing is left after both have stopped", || {
         let status = survivor.stop(TIMEOUT);
         let left = Inventory::of(&home).added_since(&before);
-        (status.success() && left.is_empty())
-            .then(|| "exit code 0".to_owned())
-            .ok_or_else(|| format!("{status}: {}", left.join("\n")))
+        if status.success() && left.is_empty() {
+            Ok("exit code 0".to_owned())
+        } else {
+            Err(format!("{status}: {}", left.join("\n")))
+        }
     });
 }
 
@@ -91,7 +95,11 @@ fn wait_for_pod(node: &Node) -> Vec<pods::PodState> {
             .iter()
             .all(|pod_state| pod_state.addresses.len() == 2)
             && pod_states.len() == 1;
-        runs.then_some(pod_states).ok_or_else(|| k3s_log_tail(node))
+        if runs {
+            Ok(pod_states)
+        } else {
+            Err(k3s_log_tail(node))
+        }
     };
     retry_or_panic("the pod runs", poll).0
 }

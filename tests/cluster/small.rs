@@ -111,9 +111,17 @@ fn check_known_flags(master: &Node) -> Result<String, String> {
     let unknown = stderr.lines().filter(|line| line.contains("W-K3S-ARG"));
     let unknown: Vec<&str> = unknown.collect();
     let refused = stderr.matches("E-K3S-ARG-REFUSED").count();
-    (unknown.is_empty() && refused > 0 && refused < arguments.len())
-        .then(|| format!("{}, of which {refused} are refused", arguments.len()))
-        .ok_or_else(|| format!("{refused} of {} refused; {unknown:?}", arguments.len()))
+    if unknown.is_empty() && refused > 0 && refused < arguments.len() {
+        Ok(format!(
+            "{}, of which {refused} are refused",
+            arguments.len()
+        ))
+    } else {
+        Err(format!(
+            "{refused} of {} refused; {unknown:?}",
+            arguments.len()
+        ))
+    }
 }
 
 fn check_relative_path(master: &Node) -> Result<String, String> {
@@ -161,9 +169,11 @@ fn oom_exit(master: &Node) -> Result<Value, String> {
     let state = &pod["status"]["containerStatuses"][0]["state"];
     let code = &state["terminated"]["exitCode"];
     // Killed by SIGKILL.
-    (*code == 137)
-        .then(|| code.clone())
-        .ok_or_else(|| state.to_string())
+    if *code == 137 {
+        Ok(code.clone())
+    } else {
+        Err(state.to_string())
+    }
 }
 
 /// Queries the API until `stop` is set. Returns the highest latency.

@@ -12,13 +12,12 @@ use crate::ingress::homes::Homes;
 use crate::ingress::services::Services;
 use crate::ingress::visitor::Visitor;
 use crate::python_lab;
-use crate::report::selected_rows;
+use crate::report::{ROWS_ENV, selected_rows};
 
-/// Selects the package's commands; see [`selected_rows`]. With a FIFO, the cluster outlives a run.
-const STEPS_ENV: &str = "HEPTO_SOAK_STEPS";
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 const UPLOAD_MBITS: u32 = 20;
 
+/// [`ROWS_ENV`] selects the package's commands. With a FIFO, the cluster outlives a run.
 pub fn run(program: &str) {
     let lab = Lab::new(program).with_disks();
     let services = Services::start(&lab);
@@ -37,8 +36,8 @@ pub fn run(program: &str) {
     python_lab::describe(&lab, &homes, &machines, description);
 
     let succeeds = |step: &str| python_lab::run(&lab, "soak", step);
-    let is_interactive = env::var(STEPS_ENV).is_ok_and(|steps| steps.starts_with('/'));
-    let mut steps = selected_rows(STEPS_ENV, "set-up,run");
+    let is_interactive = env::var(ROWS_ENV).is_ok_and(|steps| steps.starts_with('/'));
+    let mut steps = selected_rows("set-up,run");
     let failed = steps.find(|step| !succeeds(step) && !is_interactive);
     assert!(succeeds("stop"), "the machines did not stop");
     assert_eq!(failed, None, "a step failed");

@@ -15,14 +15,11 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use self::application::{Application, GITEA, IMAGES_ENV, Kind, WORDPRESS};
+use self::application::{Application, GITEA, Kind, WORDPRESS};
 use crate::cluster::Cluster;
 use crate::replication::homes::{self, Provisioner};
-use crate::report::{Report, selected_rows};
+use crate::report::{ROWS_ENV, Report, selected_rows};
 
-/// Selects names from [`ROWS`]; see [`selected_rows`]. `NAME:gitea` or `NAME:wordpress` restricts a
-/// row to one application. Each row installs the applications that it needs.
-const ROWS_ENV: &str = "HEPTO_SURVIVAL_ROWS";
 /// Timeout for all rows together.
 pub const TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 
@@ -158,6 +155,9 @@ const ROWS: [(&str, &str, Scenario); 23] = [
 ];
 
 /// Runs the selected rows. The cluster outlives a row that fails.
+///
+/// `NAME:gitea` or `NAME:wordpress` restricts a row to one application. Each row installs the
+/// applications that it needs.
 pub fn check(report: &mut Report) {
     let mut cluster = homes::create(Provisioner::EnabledWithDns, |spec| {
         spec.with("backup", "space = \"12G\"")
@@ -168,7 +168,7 @@ pub fn check(report: &mut Report) {
     }
     homes::wait_until_ready(&cluster);
     let names = ROWS.map(|(name, ..)| name).join(",");
-    for row in selected_rows(ROWS_ENV, &names) {
+    for row in selected_rows(&names) {
         let (name, only) = row.split_once(':').unwrap_or((&row, ""));
         let mut kinds = vec![GITEA, WORDPRESS];
         kinds.retain(|kind| only.is_empty() || kind.name == only);
@@ -179,13 +179,13 @@ pub fn check(report: &mut Report) {
             "argo" => Some(controllers::ARGO_ENV),
             _ => None,
         };
-        let missing = required.filter(|variable| std::env::var_os(variable).is_none());
-        match found.filter(|_| !kinds.is_empty()) {
-            Some((_, what, _)) if let Some(variable) = missing => {
-                report.skip(what, &format!("{variable} is not set"));
+        match found {
+            Some((_, what, scenario)) if !kinds.is_empty() => {
+                if required.is_none_or(|variable| report.require_path(what, name, variable)) {
+                    run_row(&mut cluster, kinds, what, *scenario, report);
+                }
             }
-            Some((_, what, scenario)) => run_row(&mut cluster, kinds, what, *scenario, report),
-            None => report.scenario(&row, || {
+            _ => report.scenario(&row, || {
                 bail!("{ROWS_ENV}: expected one of {names}, optionally with :gitea or :wordpress")
             }),
         }
@@ -203,12 +203,10 @@ fn run_row(
     if matches!(scenario, Scenario::Gitea(_)) {
         kinds = vec![GITEA];
     }
-    for kind in kinds.extract_if(.., |kind| kind.archives().is_empty()) {
-        report.skip(
-            &format!("{}: {what}", kind.name),
-            &format!("its images are not in {IMAGES_ENV}"),
-        );
-    }
+    kinds.retain(|kind| {
+        let has_images = !kind.archives().is_empty();
+        report.require(&format!("{}: {what}", kind.name), kind.name, has_images)
+    });
     match scenario {
         Scenario::Each(run) | Scenario::Gitea(run) => {
             for kind in kinds {

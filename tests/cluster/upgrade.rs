@@ -222,9 +222,11 @@ fn write_during_upgrade(cluster: &Cluster, before: i32) -> Result<(), String> {
 fn wait_for_pod(master: &Node, app: &str) -> Result<(), String> {
     wait_for(|| {
         let pods = pods::of_app(master, app)?;
-        (pods.len() == 1 && pods[0].addresses.len() == 2)
-            .then_some(())
-            .ok_or_else(|| format!("{pods:?}\n{}", k3s_log_tail(master)))
+        if pods.len() == 1 && pods[0].addresses.len() == 2 {
+            Ok(())
+        } else {
+            Err(format!("{pods:?}\n{}", k3s_log_tail(master)))
+        }
     })?;
     Ok(())
 }

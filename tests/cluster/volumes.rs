@@ -147,7 +147,9 @@ fn runs_mount_helper(master: &Node, node: &Node) -> Result<String, String> {
     let events = master.kubectl(&["get", "events", "--field-selector=reason=FailedMount"])?;
     let mounts = node.exec(&["cat", "/proc/mounts"])?;
     master.kubectl(&["delete", "pod", "nfs"])?;
-    (ready.is_ok() && mounts.contains("by-helper "))
-        .then(|| "mount.nfs was called, and the pod runs".into())
-        .ok_or(events)
+    if ready.is_ok() && mounts.contains("by-helper ") {
+        Ok("mount.nfs was called, and the pod runs".into())
+    } else {
+        Err(events)
+    }
 }

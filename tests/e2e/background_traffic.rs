@@ -1,19 +1,20 @@
 //! Bandwidth used by an idle mesh.
 //!
 //! To measure another cluster size, run as root:
-//! `HEPTO_NODES=60 cargo test --workspace --locked --test e2e background_traffic -- --ignored --show-output`
+//! `HEPTO_PARAMS=nodes=60 cargo test --workspace --locked --test e2e background_traffic -- --ignored --show-output`
 
 use std::collections::BTreeMap;
 use std::thread;
+use std::time::Duration;
 
-use hepto_tests::{Capture, Datagram, Node, TIMEOUT, isolated_for};
+use hepto_tests::{Capture, Datagram, Node, TIMEOUT, isolated_for, parameter};
 
 use crate::{new_lab, seconds};
 
 /// Seconds to wait before measuring. Newly connected nodes gossip and probe their paths.
-const SETTLE_SECS: u64 = 90;
+const SETTLE_TIME: Duration = Duration::from_secs(90);
 /// Seconds to measure: the interval between handshakes. Syncs become rarer only later.
-const MEASURE_SECS: u64 = 120;
+const OBSERVATION: Duration = Duration::from_secs(120);
 /// Limit per home and direction, for up to ten nodes. They need less than half of it, but a busy
 /// host responds late, which causes retries. It grows with larger clusters.
 const MAX_BYTES_PER_SEC: u64 = 300;
@@ -62,9 +63,9 @@ fn wait_for_reachable(node: &Node, number: u64) {
 #[test]
 #[ignore = "waits for minutes: make test-slow"]
 fn ten_idle_nodes_use_under_300_bytes_per_second_each() {
-    let number = std::env::var("HEPTO_NODES").map_or(10, |text| text.parse().expect("a number"));
+    let number: u64 = parameter("nodes", 10);
     isolated_for(
-        seconds(SETTLE_SECS + MEASURE_SECS + 180 + 10 * number),
+        SETTLE_TIME + OBSERVATION + seconds(180 + 10 * number),
         || {
             let lab = new_lab();
             let names: Vec<String> = (1..=number).map(|number| format!("n{number}")).collect();
@@ -77,17 +78,18 @@ fn ten_idle_nodes_use_under_300_bytes_per_second_each() {
             nodes
                 .iter()
                 .for_each(|node| wait_for_reachable(node, number));
-            thread::sleep(seconds(SETTLE_SECS));
+            thread::sleep(SETTLE_TIME);
             // The first node is the anchor, which all others contact.
             let sampled = [&nodes[0], &nodes[nodes.len() - 1]];
             let captures = sampled.map(|node| Capture::start(node.home()));
-            thread::sleep(seconds(MEASURE_SECS));
+            thread::sleep(OBSERVATION);
             for (node, capture) in sampled.into_iter().zip(&captures) {
                 let tally = tally(node, &capture.datagrams());
                 for direction in ["sent", "received"] {
                     let mut sum = 0;
-                    for ((_, kind), (packets, bytes)) in
-                        tally.iter().filter(|((it, _), _)| *it == direction)
+                    for ((_, kind), (packets, bytes)) in tally
+                        .iter()
+                        .filter(|((counted, _), _)| *counted == direction)
                     {
                         println!(
                             "{} {direction} {packets:4} × {kind}: {bytes} bytes",
@@ -95,7 +97,7 @@ fn ten_idle_nodes_use_under_300_bytes_per_second_each() {
                         );
                         sum += bytes;
                     }
-                    let rate = sum / MEASURE_SECS;
+                    let rate = sum / OBSERVATION.as_secs();
                     println!("{} {direction} {rate} bytes/s", node.name());
                     assert!(rate > 20, "the capture saw traffic");
                     assert!(

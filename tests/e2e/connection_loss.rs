@@ -4,7 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_tests::{
-    Filter, NodeSpec, TIMEOUT, isolated, isolated_for, minutes, start_mesh, until, wait_for_mesh,
+    Filter, NodeSpec, TIMEOUT, isolated, isolated_for, minutes, parameter, start_mesh, until,
+    wait_for_mesh,
 };
 
 use crate::probes::can_ping;
@@ -83,15 +84,15 @@ fn partition_of_two_nodes_does_not_affect_the_third() {
     });
 }
 
-/// Set `HEPTO_MINUTES=10` for a longer run.
+/// Set `HEPTO_PARAMS=loss-minutes=10` for a longer run.
 #[test]
 #[ignore = "waits for minutes: make test-slow"]
 fn no_peer_is_lost_at_5_percent_packet_loss() {
-    let length = std::env::var("HEPTO_MINUTES").map_or(2, |text| text.parse().expect("a number"));
-    isolated_for(minutes(length + 3), || {
+    let duration = minutes(parameter("loss-minutes", 2));
+    isolated_for(duration + minutes(3), || {
         let (lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         let _loss = Filter::loss(&lab.internet, nodes[1].home(), 5);
-        let deadline = Instant::now() + minutes(length);
+        let deadline = Instant::now() + duration;
         while Instant::now() < deadline {
             for node in &nodes {
                 let mesh = node.field("/mesh");

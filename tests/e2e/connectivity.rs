@@ -1,6 +1,6 @@
 //! Diagnostics for unreachable nodes: duration, reason and fix.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hepto_tests::{
     Filter, Lab, Node, NodeSpec, Router, TIMEOUT, assert_contains, ensure, find_by, isolated,
@@ -9,11 +9,11 @@ use hepto_tests::{
 use serde_json::Value;
 
 use crate::ddns::remove_ipv4;
-use crate::{new_lab, seconds};
+use crate::new_lab;
 
-/// Seconds to wait for the reason. A node reports it after retrying for a minute, and may start
+/// Time to wait for the reason. A node reports it after retrying for a minute, and may start
 /// retrying 13 s after the last packet received.
-const REASON_TIMEOUT_SECS: u64 = 180;
+const REASON_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Creates a node in home `number`, restricted to `family` if given.
 fn node(lab: &Lab, number: u8, name: &str, family: Option<&str>) -> Node {
@@ -46,7 +46,7 @@ fn wait_for_reason(node: &Node, name: &str, reason: &str, prefix: &str) -> Strin
         let found = unreachable_peer(node, name)?;
         ensure(found["reason"] == reason, found)
     };
-    within(seconds(REASON_TIMEOUT_SECS), &what, poll);
+    within(REASON_TIMEOUT, &what, poll);
     let text = node.run(&["status"]).stdout;
     let mut lines = text.lines().map(str::trim);
     let found = lines.any(|line| line.starts_with(prefix) && line.contains(name));

@@ -235,7 +235,7 @@ fn create_without_ipv4_uses_router_advertisements() {
             let interval = Duration::from_millis(500);
             scope.spawn(move || {
                 while dropped.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
-                    advertise_prefix(router, "2001:db8:77::", 3600);
+                    advertise_prefix(router, "2001:db8:77::", Duration::from_hours(1));
                 }
             });
             until(TIMEOUT, "the machine has its own address", || {

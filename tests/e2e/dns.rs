@@ -53,7 +53,8 @@ fn build_response(packet: &[u8], lookup: impl Fn(&str) -> Option<Ipv4Addr>) -> O
     }
     let question = packet.get(HEADER_LEN..offset + 4)?;
     let address = lookup(&labels.join("."));
-    let record = address.filter(|_| packet[offset..offset + 2] == TYPE_A);
+    let is_type_a = packet[offset..offset + 2] == TYPE_A;
+    let record = if is_type_a { address } else { None };
     // Flags: response, recursion desired and available. RCODE 3 (NXDOMAIN) for an unknown name.
     let rcode = if address.is_some() { 0 } else { 3 };
     let mut response = packet[..2].to_vec();

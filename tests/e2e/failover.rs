@@ -40,7 +40,11 @@ fn start_and_settle(nodes: &mut [Node]) {
 
 /// Waits until all nodes are connected again. Protocol timers take up most of `target`.
 fn assert_reconnects(nodes: &[Node], target: Duration) {
-    let elapsed = Node::wait_for_mesh(&Vec::from_iter(nodes), Instant::now(), target + TIMEOUT);
+    let elapsed = Node::wait_for_mesh(
+        &nodes.iter().collect::<Vec<_>>(),
+        Instant::now(),
+        target + TIMEOUT,
+    );
     record_time("reconnection", elapsed, target);
 }
 

@@ -1,7 +1,7 @@
 //! Overlay key rotation under traffic: members get the new key, and nobody else does.
 
 use std::fs;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::migration::{copy, restore_from};
 use crate::{new_lab, seconds};
 
 pub const INITIAL_KEY: &str = "0verlayKey0verlayKey0verlayKey01";
+const MIN_PINGS: usize = 100;
 
 /// Creates nodes that have the same overlay key in separate directories. The first is the master.
 pub fn nodes(lab: &Lab, names: &[&str], setting: Option<&str>) -> Vec<Node> {
@@ -35,71 +36,72 @@ fn rotation(node: &Node) -> Value {
     node.field("/mesh/rotation")
 }
 
-/// Pings `to` while `work` runs, and returns the numbers of replies and losses.
-fn ping_during(from: &Node, to: &Node, work: impl FnOnce()) -> (usize, usize) {
-    let done = AtomicBool::new(false);
+/// Starts the nodes of [`nodes`], and waits until they are connected.
+fn start<const N: usize>(lab: &Lab, names: [&str; N], setting: Option<&str>) -> [Node; N] {
+    let mut nodes = nodes(lab, &names, setting);
+    start_mesh(&mut nodes);
+    std::array::from_fn(|_| nodes.remove(0))
+}
+
+/// Pings `to` while `work` runs, at least [`MIN_PINGS`] times, and asserts that no packet is lost.
+fn assert_no_loss_during(from: &Node, to: &Node, work: impl FnOnce()) {
     let request = Echo {
         timeout: TIMEOUT,
         ..Echo::new(to.overlay()[1])
     };
     thread::scope(|scope| {
-        let stream = scope.spawn(|| {
-            let mut replies = 0;
-            let mut lost = 0;
-            while lost == 0 && (replies <= 100 || !done.load(Ordering::Relaxed)) {
-                match from.echo(request) {
-                    Ok(_) => replies += 1,
-                    Err(_) => lost += 1,
-                }
+        // Dropping the sender stops the pings, also if `work` panics.
+        let (sender, receiver) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            let mut sent = 0;
+            while sent < MIN_PINGS || receiver.try_recv() == Err(TryRecvError::Empty) {
+                sent += 1;
+                assert!(from.echo(request).is_ok(), "ping {sent} was lost");
                 thread::sleep(Duration::from_millis(2));
             }
-            (replies, lost)
         });
         work();
-        done.store(true, Ordering::Relaxed);
-        stream.join().expect("join the ping thread")
-    })
+        drop(sender);
+    });
 }
 
 #[test]
 fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
     isolated(|| {
         let lab = new_lab();
-        let mut nodes = nodes(&lab, &["mars", "venus", "pluto", "ceres"], None);
-        start_mesh(&mut nodes);
-        nodes[2].shut_down();
-        let outcome = nodes[0].run(&["node", "revoke", "ceres", "--yes"]);
+        let [mars, venus, mut pluto, mut ceres] =
+            start(&lab, ["mars", "venus", "pluto", "ceres"], None);
+        pluto.shut_down();
+        let outcome = mars.run(&["node", "revoke", "ceres", "--yes"]);
         outcome.assert(0, &["hepto-node keys rotate"]);
         until(TIMEOUT, "ceres is gone", || {
-            nodes[..2].iter().all(|node| !has_peer(node, "ceres"))
+            !has_peer(&mars, "ceres") && !has_peer(&venus, "ceres")
         });
 
-        let outcome = nodes[1].run(&["keys", "rotate", "--yes"]);
+        let outcome = venus.run(&["keys", "rotate", "--yes"]);
         outcome.assert_fails(&["E-OPERATOR-NOT"]);
-        let (replies, lost) = ping_during(&nodes[0], &nodes[1], || {
-            admin_ok(&nodes[0], &["keys", "rotate"]);
+        assert_no_loss_during(&mars, &venus, || {
+            admin_ok(&mars, &["keys", "rotate"]);
             until(TIMEOUT, "both have the new key, and pluto lacks it", || {
                 let is_rotated = |node| rotation(node)["lacking"] == json!(["pluto"]);
-                nodes[..2].iter().all(is_rotated) && key(&nodes[0]) == key(&nodes[1])
+                is_rotated(&mars) && is_rotated(&venus) && key(&mars) == key(&venus)
             });
             // Leave time for gossip to use the new key too.
             thread::sleep(seconds(5));
         });
-        println!("{replies} echoes were answered");
-        assert!(replies > 100 && lost == 0, "{lost} of {replies} were lost");
-        let new = key(&nodes[0]);
-        assert!(new != INITIAL_KEY && key(&nodes[3]) == INITIAL_KEY);
+        let new = key(&mars);
+        assert!(new != INITIAL_KEY && key(&ceres) == INITIAL_KEY);
 
         // The stolen node returns, both as itself and under a new name with the old key.
-        nodes[3].shut_down();
-        nodes[3].start();
-        let mut other = lab.node(&lab.home(5), lab.spec(5, "eris").with_master("mars"));
-        other.start();
-        nodes[3].wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
-        other.wait_for_problem("E-MESH-CLOSED", TIMEOUT);
-        nodes[2].start();
-        let (members, stolen) = nodes.split_at_mut(3);
-        wait_for_mesh(&*members);
+        ceres.shut_down();
+        ceres.start();
+        let mut eris = lab.node(&lab.home(5), lab.spec(5, "eris").with_master("mars"));
+        eris.start();
+        ceres.wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
+        eris.wait_for_problem("E-MESH-CLOSED", TIMEOUT);
+        pluto.start();
+        let mut members = [mars, venus, pluto];
+        wait_for_mesh(&members);
         until(TIMEOUT, "all have the new key", || {
             members
                 .iter()
@@ -108,22 +110,25 @@ fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
 
         members.iter_mut().for_each(Node::shut_down);
         members.iter_mut().for_each(Node::start);
-        wait_for_mesh(&*members);
+        wait_for_mesh(&members);
         for refused in ["ceres", "eris"] {
             assert!(
                 members.iter().all(|node| !has_peer(node, refused)),
                 "{refused}"
             );
         }
-        assert!((key(&stolen[0]), key(&other)) == (INITIAL_KEY.into(), INITIAL_KEY.into()));
+        assert_eq!(key(&ceres), INITIAL_KEY);
+        assert_eq!(key(&eris), INITIAL_KEY);
+
+        let [mars, venus, _] = &members;
         // A new node gets the new key.
-        members[0].run(&["invite", "juno"]).success();
-        assert!(lists(&node_list(&members[0]), "invited", "juno"));
-        admin_ok(&members[0], &["keys", "rotate"]);
+        mars.run(&["invite", "juno"]).success();
+        assert!(lists(&node_list(mars), "invited", "juno"));
+        admin_ok(mars, &["keys", "rotate"]);
         until(
             TIMEOUT,
             "the join token with the old key is invalidated",
-            || !lists(&node_list(&members[1]), "invited", "juno") && key(&members[1]) != new,
+            || !lists(&node_list(venus), "invited", "juno") && key(venus) != new,
         );
     });
 }
@@ -132,22 +137,21 @@ fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
 fn old_master_snapshot_restores_the_master_but_not_the_revoked_node() {
     isolated(|| {
         let lab = new_lab();
-        let mut nodes = nodes(&lab, &["mars", "venus", "ceres"], None);
-        start_mesh(&mut nodes);
+        let [mut mars, venus, mut ceres] = start(&lab, ["mars", "venus", "ceres"], None);
         let master_snapshot =
             |node: &Node| lab.directory.join(format!("snapshot-of-{}", node.name()));
-        for node in nodes.iter_mut().step_by(2) {
+        for node in [&mut mars, &mut ceres] {
             node.shut_down();
             copy(&node.spec.storage.join(node.name()), &master_snapshot(node));
             node.start();
         }
-        wait_for_mesh(&nodes);
-        admin_ok(&nodes[0], &["node", "revoke", "ceres"]);
-        admin_ok(&nodes[0], &["keys", "rotate"]);
+        wait_for_mesh([&mars, &venus, &ceres]);
+        admin_ok(&mars, &["node", "revoke", "ceres"]);
+        admin_ok(&mars, &["keys", "rotate"]);
         until(TIMEOUT, "both have the new key", || {
-            key(&nodes[0]) != INITIAL_KEY && key(&nodes[1]) == key(&nodes[0])
+            key(&mars) != INITIAL_KEY && key(&venus) == key(&mars)
         });
-        let new = key(&nodes[1]);
+        let new = key(&venus);
         let restore = |node: &mut Node| {
             node.shut_down();
             fs::remove_dir_all(node.spec.storage.join(node.name())).expect("the node's directory");
@@ -157,24 +161,24 @@ fn old_master_snapshot_restores_the_master_but_not_the_revoked_node() {
             node.wait_until_running();
         };
 
-        restore(&mut nodes[2]);
-        nodes[2].wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
-        assert!(nodes[..2].iter().all(|node| !has_peer(node, "ceres")));
+        restore(&mut ceres);
+        ceres.wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
+        assert!(!has_peer(&mars, "ceres") && !has_peer(&venus, "ceres"));
 
-        restore(&mut nodes[0]);
+        restore(&mut mars);
         until(
             TIMEOUT,
             "the master has recovered its own statements",
-            || key(&nodes[0]) == new && lists(&node_list(&nodes[0]), "shut_out", "ceres"),
+            || key(&mars) == new && lists(&node_list(&mars), "shut_out", "ceres"),
         );
-        wait_for_mesh([&nodes[0], &nodes[1]]);
-        assert!(nodes[..2].iter().all(|node| !has_peer(node, "ceres")));
-        assert_eq!(key(&nodes[2]), INITIAL_KEY);
+        wait_for_mesh([&mars, &venus]);
+        assert!(!has_peer(&mars, "ceres") && !has_peer(&venus, "ceres"));
+        assert_eq!(key(&ceres), INITIAL_KEY);
 
         // The restored master's new decisions supersede its earlier ones.
-        admin_ok(&nodes[0], &["keys", "rotate"]);
+        admin_ok(&mars, &["keys", "rotate"]);
         until(TIMEOUT, "both have a third key", || {
-            key(&nodes[1]) != new && key(&nodes[1]) == key(&nodes[0])
+            key(&venus) != new && key(&venus) == key(&mars)
         });
     });
 }
@@ -183,23 +187,22 @@ fn old_master_snapshot_restores_the_master_but_not_the_revoked_node() {
 fn unwritable_key_file_is_reported_and_repaired() {
     isolated(|| {
         let lab = new_lab();
-        let mut nodes = nodes(&lab, &["mars", "venus"], None);
-        start_mesh(&mut nodes);
+        let [mars, mut venus] = start(&lab, ["mars", "venus"], None);
         let directory = lab.directory.join("venus");
         let moved = lab.directory.join("away");
         fs::rename(&directory, &moved).expect("rename the directory");
-        admin_ok(&nodes[0], &["keys", "rotate"]);
-        nodes[1].wait_for_problem("W-KEY-FILE", TIMEOUT);
+        admin_ok(&mars, &["keys", "rotate"]);
+        venus.wait_for_problem("W-KEY-FILE", TIMEOUT);
         // Simulate an Ansible inventory that restores the old key.
         fs::rename(&moved, &directory).expect("rename the directory");
-        nodes[1].shut_down();
-        assert_eq!(key(&nodes[1]), INITIAL_KEY);
-        nodes[1].start();
-        wait_for_mesh([&nodes[0], &nodes[1]]);
+        venus.shut_down();
+        assert_eq!(key(&venus), INITIAL_KEY);
+        venus.start();
+        wait_for_mesh([&mars, &venus]);
         until(TIMEOUT, "the key file has the current key", || {
-            key(&nodes[1]) == key(&nodes[0])
+            key(&venus) == key(&mars)
         });
-        assert_eq!(nodes[1].problem("W-KEY-FILE"), None);
+        assert_eq!(venus.problem("W-KEY-FILE"), None);
     });
 }
 
@@ -208,18 +211,14 @@ fn rotation_can_be_signed_offline() {
     isolated(|| {
         let lab = new_lab();
         let (operator, setting) = operator_key(&lab, "operator.key");
-        let mut nodes = nodes(&lab, &["mars", "venus"], Some(&setting));
-        start_mesh(&mut nodes);
-        let outcome = nodes[1].run(&["keys", "rotate"]);
+        let [mars, venus] = start(&lab, ["mars", "venus"], Some(&setting));
+        let outcome = venus.run(&["keys", "rotate"]);
         let text = &outcome.assert(0, &["Nothing is changed yet"]).text;
         let signed = sign(&operator, text);
-        assert!(
-            key(&nodes[0]) == INITIAL_KEY,
-            "signing alone changes nothing"
-        );
-        nodes[0].run(&printed_command(&signed)).success();
+        assert!(key(&mars) == INITIAL_KEY, "signing alone changes nothing");
+        mars.run(&printed_command(&signed)).success();
         until(TIMEOUT, "both have the new key", || {
-            key(&nodes[0]) != INITIAL_KEY && key(&nodes[0]) == key(&nodes[1])
+            key(&mars) != INITIAL_KEY && key(&mars) == key(&venus)
         });
     });
 }

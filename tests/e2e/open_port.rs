@@ -106,7 +106,11 @@ fn wait_for_mapping(node: &Node, state: &str, protocol: Option<&str>) -> Value {
     let poll = || {
         let port = mapping(node, false)?;
         let is_match = port["state"] == state && port["protocol"].as_str() == protocol;
-        is_match.then_some(port.clone()).ok_or(port.to_string())
+        if is_match {
+            Ok(port)
+        } else {
+            Err(port.to_string())
+        }
     };
     within(TIMEOUT, &what, poll).0
 }
@@ -225,9 +229,11 @@ fn refused_mapping_is_reported() {
         mars.start();
         let port = within(TIMEOUT, "the router refuses", || {
             let port = mapping(&mars, false)?;
-            (port["state"] == "refused")
-                .then_some(port.clone())
-                .ok_or(port.to_string())
+            if port["state"] == "refused" {
+                Ok(port)
+            } else {
+                Err(port.to_string())
+            }
         });
         let text = port.0["text"].as_str().unwrap_or_default().to_owned();
         assert!(text.contains("does not open the port"), "{text}");

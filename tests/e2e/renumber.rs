@@ -44,7 +44,7 @@ fn tcp_stream_survives_prefix_changes() {
         // The ISP assigns a new prefix, and the old one is no longer routed.
         ip(&lab, "-6 address add 2001:db8:b::1/64 dev lab0 nodad");
         ip(&lab, "-6 address del 2001:db8:a::1/64 dev lab0");
-        advertise_prefix(lab.internet.space(), "2001:db8:a::", 0);
+        advertise_prefix(lab.internet.space(), "2001:db8:a::", Duration::ZERO);
         let second = wait_for_address(&lab, &nodes[1], "2001:db8:b::");
         assert_eq!(
             first.segments()[4..],
@@ -114,7 +114,7 @@ fn use_slaac(node: &Node) {
 /// Advertises `prefix` until the node's only address is in it, and returns that address.
 fn wait_for_address(lab: &Lab, node: &Node, prefix: &str) -> Ipv6Addr {
     within(TIMEOUT, &format!("an address in {prefix}"), || {
-        advertise_prefix(lab.internet.space(), prefix, 3600);
+        advertise_prefix(lab.internet.space(), prefix, Duration::from_hours(1));
         let addresses = node.status()?["network"]["addresses"].clone();
         match addresses.as_array().map(Vec::as_slice) {
             Some([one]) => {

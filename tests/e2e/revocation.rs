@@ -19,8 +19,10 @@ const THREE: [&str; 3] = ["grumpy", "sleepy", "happy"];
 /// A node in home `number`, with the first three homes as anchors.
 fn node(lab: &Lab, number: u8, name: &str, masters: &[&str], setting: &str) -> Node {
     let spec = NodeSpec {
-        masters: masters.iter().map(|it| (*it).to_owned()).collect(),
-        anchors: (1..=3).map(|it| format!("2001:db8:77::1:{it}")).collect(),
+        masters: masters.iter().map(|name| (*name).to_owned()).collect(),
+        anchors: (1..=3)
+            .map(|home| format!("2001:db8:77::1:{home}"))
+            .collect(),
         ..lab.spec(number, name)
     };
     let spec = spec.with("metrics", "listen = \"127.0.0.1:9586\"");
@@ -38,11 +40,12 @@ fn start(lab: &Lab, names: &[&str], masters: &[&str], setting: &str) -> Vec<Node
 }
 
 fn wait_for_mesh<'a>(nodes: impl IntoIterator<Item = &'a Node>) {
-    Node::wait_for_mesh(&Vec::from_iter(nodes), Instant::now(), 3 * TIMEOUT);
+    let nodes: Vec<_> = nodes.into_iter().collect();
+    Node::wait_for_mesh(&nodes, Instant::now(), 3 * TIMEOUT);
 }
 
 fn partition<'a>(lab: &'a Lab, nodes: &[Node], cut: &[usize]) -> Vec<Filter<'a>> {
-    let others = || (0..nodes.len()).filter(|it| !cut.contains(it));
+    let others = || (0..nodes.len()).filter(|index| !cut.contains(index));
     let pairs = cut
         .iter()
         .flat_map(|one| others().map(move |other| (*one, other)));

@@ -72,7 +72,7 @@ fn congested_upload_is_limited_and_prioritized_until_a_restart() {
         let (router, home) = Router::create(&lab, 2);
         // The lab's public IPv4 addresses are in a private range, which the node never limits.
         router.drop_family("ip");
-        router.limit_upload(MBITS, 500);
+        router.limit_upload(MBITS, Duration::from_millis(500));
         let spec = router.spec(&lab, "venus").with_master("mars");
         let mut nodes = lab.nodes(&["mars"]);
         nodes.push(lab.node(&home, spec));

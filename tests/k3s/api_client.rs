@@ -40,7 +40,9 @@ fn requests(master: &Node, agent: &Node) -> Vec<Request> {
     let log = fs::read_to_string(stand_in_file(master, "requests")).unwrap_or_default();
     let user = format!("system:node:{}", agent.name());
     // The last line may be incomplete.
-    let lines = log.split_inclusive('\n').filter(|it| it.ends_with('\n'));
+    let lines = log
+        .split_inclusive('\n')
+        .filter(|line| line.ends_with('\n'));
     let requests = lines.map(|line| serde_json::from_str::<Request>(line).expect("a request"));
     requests.filter(|request| request.user == user).collect()
 }
@@ -73,7 +75,7 @@ fn idle_agent_keeps_its_connections_and_does_not_poll_objects() {
         assert_eq!(reads(), before, "the watch delivers the change");
 
         let all = requests(master, agent);
-        let connections: BTreeSet<&str> = all.iter().map(|it| it.peer.as_str()).collect();
+        let connections: BTreeSet<&str> = all.iter().map(|request| request.peer.as_str()).collect();
         assert!(connections.len() < all.len(), "none is reused: {all:#?}");
         nodes.into_iter().rev().for_each(stop_node);
     });

@@ -25,6 +25,7 @@ fn single_server_becomes_ready() {
         let copy = stored_path(&node.spec.storage, &stand_in(PROGRAM));
         assert_eq!(program, copy, "{k3s}");
         assert!(node.log().contains("k3s is ready"), "{}", node.log());
+        wait_for_ready_nodes(&node, &["mars"]);
         stop_node(node);
     });
 }
@@ -43,16 +44,6 @@ fn huge_pages_are_enabled_for_k3s_but_not_the_supervisor() {
         };
         assert_eq!(thp_enabled(&node.pid().to_string()), Some(false));
         assert_eq!(thp_enabled(&k3s["pid"].to_string()), Some(true));
-        stop_node(node);
-    });
-}
-
-#[test]
-fn kubectl_lists_the_node() {
-    isolated(|| {
-        let (_lab, mut node) = server();
-        start_ready(&mut node);
-        wait_for_ready_nodes(&node, &["mars"]);
         stop_node(node);
     });
 }

@@ -42,9 +42,11 @@ fn wait_for_disk_diagnostic(node: &Node, code: Option<&str>) -> String {
     let poll = || {
         let found = CODES.iter().find_map(|code| node.problem(code));
         let found_code = found.as_ref().and_then(|found| found["code"].as_str());
-        (found_code == code)
-            .then(|| found.clone().unwrap_or_default()["what"].to_string())
-            .ok_or_else(|| format!("{found:?}"))
+        if found_code == code {
+            Ok(found.clone().unwrap_or_default()["what"].to_string())
+        } else {
+            Err(format!("{found:?}"))
+        }
     };
     within::<_, String>(TIMEOUT, &format!("status reports {code:?}"), poll).0
 }
@@ -67,7 +69,11 @@ fn disk_limit_is_applied_and_removed_at_the_next_start() {
         let used = || {
             let disk = node.status()?["limits"]["disk_bytes"].clone();
             let is_reported = disk["limit"] == 2_u64 << 30 && disk["used"].as_u64() > Some(0);
-            is_reported.then_some(()).ok_or_else(|| disk.to_string())
+            if is_reported {
+                Ok(())
+            } else {
+                Err(disk.to_string())
+            }
         };
         within::<_, String>(TIMEOUT, "status shows limit and use", used);
         let k3s_config = fs::read_to_string(node_path(&node, "etc-rancher/k3s/config.yaml"));

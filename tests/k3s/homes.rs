@@ -51,7 +51,11 @@ fn zone_appears_in_status_and_on_the_page() {
             assert!(status.contains(zone), "{status}");
             within(TIMEOUT, "the page shows the zone", || {
                 let page = fetch(node, "/");
-                page.contains(zone).then_some(()).ok_or(page)
+                if page.contains(zone) {
+                    Ok(())
+                } else {
+                    Err(page)
+                }
             });
         }
         nodes.into_iter().rev().for_each(stop_node);
@@ -106,7 +110,11 @@ fn nodes_of_a_home_share_a_zone_and_a_disconnected_master_is_excluded() {
             let labels = labels(master, "mars")?;
             let label = &labels["node.kubernetes.io/exclude-disruption"];
             let is_correct = label.is_null() == expected;
-            is_correct.then_some(()).ok_or(labels.to_string())
+            if is_correct {
+                Ok(())
+            } else {
+                Err(labels.to_string())
+            }
         };
         check_counted(true).expect("a connected master counts");
         lab.internet

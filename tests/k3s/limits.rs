@@ -69,7 +69,7 @@ fn limits_apply_to_the_whole_node_and_reload_without_stopping_pods() {
             let new = status["memory_bytes"]["limit"] == 2_u64 << 30
                 && status["pids"]["limit"].is_null()
                 && status["up"]["limit_bits_s"] == 10_000_000;
-            new.then_some(()).ok_or_else(|| status.to_string())
+            if new { Ok(()) } else { Err(status.to_string()) }
         };
         within(TIMEOUT, "the new limits apply", changed);
         let queues = node

@@ -311,7 +311,8 @@ fn masters_restart_k3s_one_at_a_time() {
                     k3s["pid"].is_null() || k3s["ready"] == false && now[index] > before[index]
                 })
             };
-            let down = (0..nodes.len()).filter(|it| is_down(first, *it) && is_down(second, *it));
+            let down =
+                (0..nodes.len()).filter(|index| is_down(first, *index) && is_down(second, *index));
             assert!(down.count() <= 1, "{now:?} {before:?} {states:?}");
             (0..nodes.len()).all(|index| now[index] > before[index] && !is_down(second, index))
         });

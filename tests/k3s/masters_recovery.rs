@@ -63,7 +63,7 @@ fn three_masters_restore_one_snapshot_and_archive_their_datastores() {
             "all masters are in the restored cluster",
             || {
                 let ids: Vec<String> = nodes[..3].iter().filter_map(cluster_id).collect();
-                ids.len() == 3 && ids.iter().all(|it| *it == ids[0] && *it != before)
+                ids.len() == 3 && ids.iter().all(|id| *id == ids[0] && *id != before)
             },
         );
         wait_for_one_cluster(&nodes[..3]);

@@ -20,13 +20,16 @@ const NEW: &str = "v1.37.0+k3s1";
 fn start(names: &[&str], masters: usize) -> (Lab, Vec<Node>) {
     let lab = Lab::new(PROGRAM);
     let (_, recipient) = generate_operator_key(&lab, "operator.key");
-    let mut nodes = Vec::from_iter((1..).zip(names).map(|(number, name)| {
-        let mut spec = with_k3s(lab.spec(number, name).with_master(names[0]));
-        if masters > 1 {
-            spec.masters = names[..masters].iter().map(ToString::to_string).collect();
-        }
-        lab.node(&lab.home(number), spec.with("snapshot", &recipient))
-    }));
+    let mut nodes: Vec<_> = (1..)
+        .zip(names)
+        .map(|(number, name)| {
+            let mut spec = with_k3s(lab.spec(number, name).with_master(names[0]));
+            if masters > 1 {
+                spec.masters = names[..masters].iter().map(ToString::to_string).collect();
+            }
+            lab.node(&lab.home(number), spec.with("snapshot", &recipient))
+        })
+        .collect();
     let mirror = Mirror::for_nodes(&lab, &nodes, OLD);
     for version in [OLD, NEW] {
         let mut program = fs::read(stand_in(PROGRAM)).expect("the stand-in");
@@ -106,9 +109,9 @@ fn upgrade_follows_the_owners_decisions() {
 fn three_masters_upgrade_through_changes_of_leader() {
     isolated_for(10 * TIMEOUT, || {
         let (_lab, nodes) = start(&TRIO, 3);
-        let expected = Vec::from_iter(nodes.iter().map(|node| start_count(node) + 1));
+        let expected: Vec<_> = nodes.iter().map(|node| start_count(node) + 1).collect();
         upgrade(&nodes[2], NEW).assert(0, &["complete"]);
-        assert_eq!(Vec::from_iter(nodes.iter().map(start_count)), expected);
+        assert_eq!(nodes.iter().map(start_count).collect::<Vec<_>>(), expected);
         nodes.into_iter().for_each(stop_node);
     });
 }

@@ -43,7 +43,7 @@ fn agent_with_other_server_settings_is_not_promoted() {
         until(TIMEOUT, "venus knows the master's settings", || {
             k3s(venus).is_ok_and(|k3s| k3s["server_settings"]["mars"].is_string())
         });
-        let [first, second] = [mars, venus].map(|it| it.config.to_str().expect("UTF-8"));
+        let [first, second] = [mars, venus].map(|node| node.config.to_str().expect("UTF-8"));
 
         venus.edit_config(DEFAULTS, TRAEFIK);
         assert_fails(venus, &["config", "check", second], &["E-K3S-ARG-ROLE"]);

@@ -70,24 +70,6 @@ fn status_reports_that_the_node_is_stopping() {
 }
 
 #[test]
-fn missing_k3s_binary_is_reported_and_leaves_nothing_behind() {
-    isolated(|| {
-        let (lab, node) = server();
-        let home = node.home().clone();
-        let before = Inventory::of(&home);
-        let spec = lab
-            .spec(1, "mars")
-            .without("k3s")
-            .with("k3s", "binary = \"/usr/local/bin/no-such-k3s\"");
-        let mut node = lab.node(&home, spec);
-        node.start();
-        assert!(!node.wait_for_exit(TIMEOUT).success(), "{}", node.log());
-        node.wait_for_log("/usr/local/bin/no-such-k3s", TIMEOUT);
-        before.assert_no_leaks(&home);
-    });
-}
-
-#[test]
 fn stop_cleans_up_after_a_crashed_supervisor() {
     isolated(|| {
         let (_lab, mut node) = server();

@@ -79,8 +79,8 @@ fn restore_and_failover() {
         record_operation(&cluster, "failover", "failover blog --to pluto --yes");
         cluster.restart_as("venus", Version::Released);
         cluster.wait_for_backups(DATA, &["mars", "venus"]);
-        cluster.wait_for_volume(DATA, "has diverged", |it| {
-            it["diverged"] == json!(["venus"])
+        cluster.wait_for_volume(DATA, "has diverged", |volume| {
+            volume["diverged"] == json!(["venus"])
         });
 
         cluster.annotate(DATA, "hepto-node/standby", "mars");
@@ -130,7 +130,9 @@ fn back_up_to_standby(cluster: &Cluster) {
     cluster.run_with_retries("backup blog");
     cluster.wait_for_volume(DATA, "has a current standby copy", |volume| {
         let mut backups = volume["backups"].as_array().into_iter().flatten();
-        backups.any(|it| it["snapshot"].is_string() && it["standby"]["snapshot"] == it["snapshot"])
+        backups.any(|backup| {
+            backup["snapshot"].is_string() && backup["standby"]["snapshot"] == backup["snapshot"]
+        })
     });
 }
 
@@ -182,7 +184,7 @@ fn restore_into_a_recreated_claim() {
         let cluster = start();
         let install = |node| {
             cluster.deploy_on(node, &annotations(), &["data"]);
-            let is_new = |it: &Value| it["state"] != "deleted" && it["size"].is_u64();
+            let is_new = |volume: &Value| volume["state"] != "deleted" && volume["size"].is_u64();
             cluster.wait_for_volume(DATA, "has a backup", is_new);
             cluster.run_with_retries("backup blog");
         };

@@ -1,12 +1,10 @@
 //! `--remote` from a laptop of each version to a master of each version.
-//!
-//! `make test-released` filters this test out if the release has no administrators.
 
 use hepto_tests::{Laptop, TIMEOUT, isolated_for, minutes, replace_file, until};
 
 use crate::cluster::Version::{Current, Released};
 use crate::fixture::Cluster;
-use crate::released_binary;
+use crate::{released_binary, released_has_command};
 
 /// Each command with its exit code and a part of its output.
 const COMMANDS: [(&str, i32, &str); 7] = [
@@ -21,6 +19,10 @@ const COMMANDS: [(&str, i32, &str); 7] = [
 
 #[test]
 fn released_spellings_work_in_both_directions() {
+    assert!(
+        released_has_command(&["admin"]),
+        "HEPTO_RELEASED has no administrators; add remote to EXCLUDE"
+    );
     isolated_for(minutes(5), || {
         let cluster = Cluster::start_mixed([Released; 3], |spec| spec);
         let laptop = Laptop::new(&cluster.lab, 8);

@@ -44,7 +44,11 @@ fn check(nat: bool) {
     master.start();
     nodes.push(master);
     let connect = |nodes: &[Node], event| {
-        let time = Node::wait_for_mesh(&Vec::from_iter(nodes), Instant::now(), 3 * TIMEOUT);
+        let time = Node::wait_for_mesh(
+            &nodes.iter().collect::<Vec<_>>(),
+            Instant::now(),
+            3 * TIMEOUT,
+        );
         println!("connected {time:?} after the {event}");
     };
     connect(&nodes, "takeover");

@@ -1,7 +1,7 @@
 //! Volume operations in a cluster of both versions. mars is the master, venus is the first primary,
 //! and all nodes store backups.
 //!
-//! `make test-released` filters these tests out if the release has no volumes.
+//! For a release without volumes, run `make test-released EXCLUDE="volumes remote"`.
 
 mod commands;
 mod operations;
@@ -31,7 +31,7 @@ impl Cluster {
     fn start_blog_with(versions: [Version; 3], annotations: &Value) -> Cluster {
         assert!(
             released_has_command(&["volume"]),
-            "HEPTO_RELEASED has no volumes; pass --skip volumes::"
+            "HEPTO_RELEASED has no volumes; add volumes to EXCLUDE"
         );
         let cluster = Cluster::start_mixed(versions, |spec| spec.with("backup", OFFER));
         cluster.deploy(annotations, &["media", "data"]);
@@ -40,7 +40,7 @@ impl Cluster {
     }
 
     fn wait_until_protected(&self, primary: &str) {
-        let others = Vec::from_iter(NODES.into_iter().filter(|name| *name != primary));
+        let others: Vec<_> = NODES.into_iter().filter(|name| *name != primary).collect();
         for name in VOLUMES {
             self.wait_for_backups(name, &others);
             self.wait_for_volume(name, "is protected", |volume| {

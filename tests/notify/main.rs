@@ -95,12 +95,16 @@ fn real_servers_receive_plain_text() {
             let json = Outcome::in_space(lab.internet.space(), &mut script(&lab, SERVERS, "read"))
                 .success();
             let messages: Vec<Value> = serde_json::from_str(&json).expect("JSON");
-            (messages.len() == 2 * count)
-                .then_some(messages)
-                .ok_or(json)
+            if messages.len() == 2 * count {
+                Ok(messages)
+            } else {
+                Err(json)
+            }
         });
         let texts = messages.iter().filter_map(Value::as_str);
-        let alerts = Vec::from_iter(texts.filter(|text| !text.contains("Message de test de mars")));
+        let alerts: Vec<_> = texts
+            .filter(|text| !text.contains("Message de test de mars"))
+            .collect();
         assert_eq!(alerts.len(), count);
         for alert in alerts {
             println!("{alert}\n");

@@ -27,8 +27,8 @@ fn measure(node: &Node, online: usize) -> Cost {
 
 fn costs(number: usize) -> [Cost; 3] {
     let lab = Lab::new(&program());
-    let names = Vec::from_iter((1..=number).map(|number| format!("n{number}")));
-    let mut nodes = lab.nodes(&Vec::from_iter(names.iter().map(String::as_str)));
+    let names: Vec<_> = (1..=number).map(|number| format!("n{number}")).collect();
+    let mut nodes = lab.nodes(&names.iter().map(String::as_str).collect::<Vec<_>>());
     start_in_batches(&mut nodes);
     // Every node sends its first summary to all others.
     std::thread::sleep(std::time::Duration::from_secs(45));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use hepto_tests::Node;
 
 /// Path of the file to which rows are appended. If it is unset, they are only printed.
-const TABLE_ENV: &str = "HEPTO_SCALE_TABLE";
+const TABLE_ENV: &str = "HEPTO_OUTPUT";
 
 /// Elapsed or CPU time, and memory in bytes.
 #[derive(Debug, Clone, Copy)]

@@ -61,7 +61,7 @@ fn datastore() {
             let entries = fs::read_dir(&node.spec.storage)
                 .expect("the storage")
                 .flatten();
-            for dir in entries.filter(|it| it.file_name() != "mars") {
+            for dir in entries.filter(|entry| entry.file_name() != "mars") {
                 if dir.file_name().to_string_lossy().starts_with("mars") {
                     fs::remove_dir_all(dir.path()).expect("remove the archived directory");
                 }

@@ -17,9 +17,11 @@ fn wait_reachable(nodes: &[Node], number: usize) {
     for node in nodes {
         within(TIMEOUT, "it reaches all others", || {
             let reached = node.status()?["mesh"]["reachable"].as_u64().unwrap_or(0);
-            (reached == number as u64)
-                .then_some(())
-                .ok_or_else(|| format!("{} reaches {reached} of {number}", node.name()))
+            if reached == number as u64 {
+                Ok(())
+            } else {
+                Err(format!("{} reaches {reached} of {number}", node.name()))
+            }
         });
     }
 }

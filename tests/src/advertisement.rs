@@ -1,6 +1,7 @@
 //! IPv6 router advertisements.
 
 use std::net::{Ipv6Addr, SocketAddrV6};
+use std::time::Duration;
 
 use hepto_lab::Namespaces;
 use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket, sockopt};
@@ -8,11 +9,13 @@ use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket,
 /// The router's interface to its LAN.
 const BRIDGE: &str = "lab0";
 
-/// Sends a router advertisement (RFC 4861 §4.2) for a /64, with `lifetime` in seconds.
+/// Sends a router advertisement (RFC 4861 §4.2) for a /64.
 ///
 /// # Panics
 /// If `prefix` is not an address, or the kernel refuses.
-pub fn advertise_prefix(router: &Namespaces, prefix: &str, lifetime: u32) {
+pub fn advertise_prefix(router: &Namespaces, prefix: &str, lifetime: Duration) {
+    // The maximum means infinity.
+    let lifetime = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
     let prefix: Ipv6Addr = prefix.parse().expect("an address");
     let mut message = vec![134, 0, 0, 0, 64, 0, 7, 8];
     message.extend([0; 8]);

@@ -61,7 +61,9 @@ impl Cloudflare {
     #[must_use]
     pub fn contents(&self, name: &str) -> Vec<&str> {
         let records = self.records.iter().filter(|record| record["name"] == name);
-        Vec::from_iter(records.filter_map(|record| record["content"].as_str()))
+        records
+            .filter_map(|record| record["content"].as_str())
+            .collect()
     }
 
     /// Returns the status and the body of the response.
@@ -103,7 +105,7 @@ impl Cloudflare {
         let named = |objects: &[Value]| {
             objects
                 .iter()
-                .filter(|it| it["name"] == name)
+                .filter(|record| record["name"] == name)
                 .cloned()
                 .collect()
         };
@@ -146,26 +148,29 @@ impl Cloudflare {
     }
 
     fn position(&self, change: &Value) -> Result<usize, Error> {
-        let index = self.records.iter().position(|it| it["id"] == change["id"]);
+        let index = self
+            .records
+            .iter()
+            .position(|record| record["id"] == change["id"]);
         index.ok_or(Error::new(404, 81044))
     }
 
     fn validate(&self, record: &Value) -> Result<(), Error> {
         let address = record["content"]
             .as_str()
-            .and_then(|it| it.parse::<IpAddr>().ok());
+            .and_then(|text| text.parse::<IpAddr>().ok());
         let others = || {
             self.records
                 .iter()
-                .filter(|it| it["name"] == record["name"])
+                .filter(|other| other["name"] == record["name"])
         };
-        let code = if address.is_none_or(|it| it.is_ipv4() != (record["type"] == "A")) {
+        let code = if address.is_none_or(|address| address.is_ipv4() != (record["type"] == "A")) {
             9005
         } else if !matches!(record["ttl"].as_u64(), Some(1 | 60..=86_400)) {
             9021
-        } else if others().any(|it| it["type"] == "CNAME") {
+        } else if others().any(|other| other["type"] == "CNAME") {
             81054
-        } else if others().any(|it| it["content"] == record["content"]) {
+        } else if others().any(|other| other["content"] == record["content"]) {
             81058
         } else {
             return Ok(());

@@ -168,7 +168,7 @@ fn wait(child: &mut Child, timeout: Duration, cluster: &str) -> Option<ExitStatu
 fn is_exiting(unshare: &Child) -> bool {
     let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", unshare.id()));
     let command = |init: String| fs::read(format!("/proc/{}/cmdline", init.trim_end()));
-    children.is_ok_and(|init| !init.is_empty() && command(init).is_ok_and(|it| it.is_empty()))
+    children.is_ok_and(|init| !init.is_empty() && command(init).is_ok_and(|line| line.is_empty()))
 }
 
 /// Sets up the isolated process: mounts a tmpfs on `/run` and on the test directory.

@@ -226,9 +226,8 @@ impl Mirror {
             content[middle] ^= 1;
         }
         let etag_matches = headers.get("if-range").is_none_or(|known| *known == tag);
-        let start = from
-            .filter(|_| etag_matches && fault != Some(Fault::NoRange))
-            .unwrap_or(0);
+        let can_resume = etag_matches && fault != Some(Fault::NoRange);
+        let start = if can_resume { from.unwrap_or(0) } else { 0 };
         if start > content.len() {
             return write_response(stream, 416, "", "");
         }

@@ -94,7 +94,7 @@ impl Lan {
             format!("2001:db8:{number}::ffff/64"),
             "fe80::1/64".to_owned(),
         ];
-        let segment = Internet::open(&inside.map(|it| net(&it))).expect("a network");
+        let segment = Internet::open(&inside.map(|address| net(&address))).expect("a network");
         // miniupnpd refuses the documentation prefixes as a public address.
         let ends = |host: u8| {
             let ipv4 = net(&format!("11.0.{number}.{host}/24"));
@@ -192,7 +192,10 @@ impl Lan {
             Families::Ipv6 => 1..2,
             Families::Both => 0..2,
         };
-        let addresses: Vec<_> = both[used.clone()].iter().map(|it| net(&it.0)).collect();
+        let addresses: Vec<_> = both[used.clone()]
+            .iter()
+            .map(|family| net(&family.0))
+            .collect();
         let name = format!("pc{number}-{host}");
         let home = self.segment.home(&name, &addresses).expect("a machine");
         for (_, router) in &both[used.clone()] {

@@ -6,6 +6,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hepto_lab::{Home, Internet, Namespaces};
 
@@ -228,17 +229,21 @@ impl Router {
         let public = self.public.get();
         let route = format!("2001:db8:{number:x}::/64 via 2001:db8:77::{public:x}");
         run(outside, &format!("ip route change {route} mtu {bytes}"));
-        for space in [lan, outside].into_iter().filter(|_| !send_icmp) {
+        if send_icmp {
+            return;
+        }
+        for space in [lan, outside] {
             let drop_icmp = "table ip6 silent { chain output { type filter hook output priority 0; icmpv6 type packet-too-big drop; }; }\n";
             nft(space, drop_icmp);
         }
     }
 
-    /// Limits the upload to `mbits` Mbit/s behind a queue of `queue_ms` milliseconds.
+    /// Limits the upload to `mbits` Mbit/s behind a queue that delays packets by up to `max_delay`.
     ///
     /// # Panics
     /// If `tc` fails.
-    pub fn limit_upload(&self, mbits: u32, queue_ms: u32) {
+    pub fn limit_upload(&self, mbits: u32, max_delay: Duration) {
+        let queue_ms = max_delay.as_millis();
         let qdisc = format!("tbf rate {mbits}mbit burst 16k latency {queue_ms}ms");
         run(
             self.lan.space(),

@@ -21,7 +21,8 @@ pub fn start_mesh(nodes: &mut [Node]) {
 
 /// Waits until all nodes can ping each other, and returns the elapsed time.
 pub fn wait_for_mesh<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Duration {
-    Node::wait_for_mesh(&Vec::from_iter(nodes), Instant::now(), TIMEOUT)
+    let nodes: Vec<_> = nodes.into_iter().collect();
+    Node::wait_for_mesh(&nodes, Instant::now(), TIMEOUT)
 }
 
 impl Node {

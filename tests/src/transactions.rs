@@ -35,7 +35,9 @@ impl Transactions {
                 time: UNIX_EPOCH + Duration::from_micros(micros.parse().ok()?),
             })
         };
-        let lines = text.split_inclusive('\n').filter(|it| it.ends_with('\n'));
+        let lines = text
+            .split_inclusive('\n')
+            .filter(|line| line.ends_with('\n'));
         let parsed = lines.map(|line| parse(line).ok_or(format!("invalid transaction {line:?}")));
         parsed.collect::<Result<_, _>>().map(Transactions)
     }
@@ -56,19 +58,29 @@ impl Transactions {
     /// Returns the last transaction that was written on `node`.
     #[must_use]
     pub fn last_on(&self, node: &str) -> Option<&Transaction> {
-        self.0.iter().rfind(|it| it.node == node)
+        self.0.iter().rfind(|transaction| transaction.node == node)
     }
 
     /// Returns those that were written before `time`.
     #[must_use]
     pub fn before(&self, time: SystemTime) -> Transactions {
-        Transactions(self.0.iter().filter(|it| it.time < time).cloned().collect())
+        Transactions(
+            self.0
+                .iter()
+                .filter(|transaction| transaction.time < time)
+                .cloned()
+                .collect(),
+        )
     }
 
     /// Returns the nodes in the order in which they wrote. Two concurrent writers alternate in it.
     #[must_use]
     pub fn writers(&self) -> Vec<&str> {
-        let mut nodes: Vec<&str> = self.0.iter().map(|it| it.node.as_str()).collect();
+        let mut nodes: Vec<&str> = self
+            .0
+            .iter()
+            .map(|transaction| transaction.node.as_str())
+            .collect();
         nodes.dedup();
         nodes
     }
@@ -76,7 +88,10 @@ impl Transactions {
     /// Returns the transactions before and after the last change of the node.
     #[must_use]
     pub fn last_handover(&self) -> Option<(&Transaction, &Transaction)> {
-        let pair = self.0.windows(2).rfind(|it| it[0].node != it[1].node)?;
+        let pair = self
+            .0
+            .windows(2)
+            .rfind(|pair| pair[0].node != pair[1].node)?;
         Some((&pair[0], &pair[1]))
     }
 
@@ -85,7 +100,10 @@ impl Transactions {
     /// # Errors
     /// The first transaction that is out of sequence.
     pub fn check_gapless(&self) -> Result<(), String> {
-        match (1..).zip(&self.0).find(|(number, it)| it.number != *number) {
+        match (1..)
+            .zip(&self.0)
+            .find(|(number, transaction)| transaction.number != *number)
+        {
             Some((number, found)) => Err(format!("expected transaction {number}: {found:?}")),
             None => Ok(()),
         }
@@ -97,7 +115,9 @@ impl Transactions {
     /// The first transaction that is lost.
     pub fn check_contains(&self, acknowledged: &Transactions) -> Result<(), String> {
         self.check_gapless()?;
-        let is_lost = |it: &&Transaction| self.0.get(it.number.wrapping_sub(1)) != Some(*it);
+        let is_lost = |transaction: &&Transaction| {
+            self.0.get(transaction.number.wrapping_sub(1)) != Some(*transaction)
+        };
         match acknowledged.0.iter().find(is_lost) {
             Some(lost) => Err(format!("lost {lost:?}; the last is {:?}", self.0.last())),
             None => Ok(()),

@@ -19,7 +19,7 @@ impl Node {
     /// If the command cannot be spawned, or succeeds without printing JSON.
     pub fn volume(&self, arguments: &str) -> Result<Value, String> {
         let line = format!("volume {arguments} --json");
-        let outcome = self.run(&Vec::from_iter(line.split_whitespace()));
+        let outcome = self.run(&line.split_whitespace().collect::<Vec<_>>());
         let code = outcome.code;
         let stderr = outcome.stderr;
         if code != 0 {
@@ -58,7 +58,7 @@ impl Node {
         let backups = volume["backups"].as_array().map_or(&[][..], Vec::as_slice);
         let has_backup = |node: &&str| {
             let mut backups = backups.iter();
-            backups.any(|it| it["node"] == *node && it["snapshot"].is_string())
+            backups.any(|backup| backup["node"] == *node && backup["snapshot"].is_string())
         };
         match backups.len() == nodes.len() && nodes.iter().all(has_backup) {
             true => Ok(volume),

@@ -94,7 +94,11 @@ pub fn within<T, E: Display>(
 
 /// Turns a condition into an attempt for [`within`], which fails with what was `observed`.
 pub fn ensure(condition: bool, observed: impl Display) -> Result<(), String> {
-    condition.then_some(()).ok_or_else(|| observed.to_string())
+    if condition {
+        Ok(())
+    } else {
+        Err(observed.to_string())
+    }
 }
 
 /// Waits until `condition` is true, and returns the elapsed time.

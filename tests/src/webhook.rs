@@ -65,7 +65,11 @@ impl Webhook {
     pub fn next(&self, timeout: Duration) -> Value {
         let receive = || {
             let bodies = &mut self.state.lock().expect("no panic").1;
-            (!bodies.is_empty()).then(|| bodies.remove(0)).ok_or("none")
+            if bodies.is_empty() {
+                Err("none")
+            } else {
+                Ok(bodies.remove(0))
+            }
         };
         within(timeout, "a notification arrives", receive).0
     }

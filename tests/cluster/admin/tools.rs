@@ -165,7 +165,7 @@ pub fn check_commands(laptop: &Laptop, report: &mut Report) {
     ] {
         report.check(&format!("hepto-node {command} from the laptop"), || {
             let output = laptop
-                .run(&Vec::from_iter(command.split(' ')))
+                .run(&command.split(' ').collect::<Vec<_>>())
                 .into_result()?;
             Ok(format!("{} lines", output.lines().count()))
         });

@@ -22,7 +22,7 @@ const REQUIRED: [(&str, &str); 8] = [
     ("quay.io/metallb/speaker", METALLB),
 ];
 pub const K3S: &str = "in k3s-airgap-images-<architecture>.tar.zst of the same k3s release";
-const METALLB: &str = "from MetalLB; create an archive with docker save or k3s ctr images export";
+const METALLB: &str = "from MetalLB; make download gets it";
 
 /// Image names, including tags.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use crate::survival::application::CTR;
 use crate::{pods, terminal};
 
 /// A directory with `synapse.tar` and `postgresql.tar`.
-const IMAGES_ENV: &str = "HEPTO_SYNAPSE_IMAGES";
+pub const IMAGES_ENV: &str = "HEPTO_SYNAPSE_IMAGES";
 const EXAMPLE: &str = include_str!("../../../examples/synapse.yaml");
 const CLIENT: &str = include_str!("rewind/client.py");
 const POSTGRES: &str = include_str!("rewind/postgres.sh");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use serde_json::{Map, json};
+use serde_json::json;
 
 /// Directory with the chart archives, under the names that `helm pull` gives them.
 pub const CHARTS_ENV: &str = "HEPTO_CHARTS";
@@ -40,11 +40,9 @@ pub fn read() -> BTreeMap<String, Vec<u8>> {
         }
         assert!(
             !versions.is_empty(),
-            "{CHARTS_ENV} has no {name}-VERSION.tgz; download the version in versions.env with \
-             `helm pull {name} --repo {repository} --version VERSION`"
+            "{CHARTS_ENV} has no {name}-VERSION.tgz; unset it, and run `make download`"
         );
-        let entries = Map::from_iter([(name.to_owned(), versions.into())]);
-        let index = json!({ "apiVersion": "v1", "entries": entries });
+        let index = json!({ "apiVersion": "v1", "entries": { name: versions } });
         files.insert(format!("{repository}/index.yaml"), index.to_string().into());
     }
     files

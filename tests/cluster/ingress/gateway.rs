@@ -73,6 +73,8 @@ fn deploy(site: &Site, crds: &Path) {
         apply_manifest(master, "replica.yaml", &manifest).expect("apply a replica");
     }
     retry_or_panic("the API server has the new kinds", || {
+        let route = include_str!("../../../examples/httproute.yaml");
+        apply_manifest(master, "httproute.yaml", route)?;
         apply_manifest(master, "gateway.yaml", include_str!("gateway.yaml"))
     });
 }
@@ -93,7 +95,7 @@ fn check_listed(site: &Site) -> Result<(), String> {
         let is_row = |line: &str| line.contains(host) && line.contains("valid");
         ensure(text.lines().any(is_row), &text)?;
         let found = find_by(&status["inventory"]["sites"], "host", host);
-        let is_up = |it: &Value| it["down_s"].is_null() && it["certificate"] == "valid";
+        let is_up = |host: &Value| host["down_s"].is_null() && host["certificate"] == "valid";
         ensure(found.is_some_and(is_up), &status["inventory"])?;
     }
     Ok(())

@@ -38,7 +38,7 @@ table ip previous {
 /// The second home's IPv6 prefix, before and after [`Homes::change_prefix`].
 const PREFIXES: [&str; 2] = ["2001:db8:2::", "2001:db8:2:1::"];
 /// In seconds. It outlasts the test, so advertisements need no repetition.
-const PREFIX_LIFETIME: u32 = 7200;
+const PREFIX_LIFETIME: Duration = Duration::from_hours(2);
 const ADVERTISEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Homes {
@@ -130,7 +130,7 @@ impl Homes {
                  ip address delete {old}2/64 dev {LAN}"
             ),
         );
-        advertise_prefix(router, old, 0);
+        advertise_prefix(router, old, Duration::ZERO);
         self.advertise(node, new)
     }
 

@@ -43,7 +43,7 @@ const IMAGES: [(&str, &str); 7] = [
     ("quay.io/jetstack/cert-manager-cainjector", FROM_CHART),
     ("quay.io/jetstack/cert-manager-acmesolver", FROM_CHART),
 ];
-const FROM_CHART: &str = "tagged as in versions.env; create an archive with docker save";
+const FROM_CHART: &str = "tagged as in versions.env; make download gets it";
 
 pub struct Services {
     pub dns: Arc<Dns>,

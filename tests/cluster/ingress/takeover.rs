@@ -3,7 +3,7 @@
 //!
 //! The lab has no registry, so the test gives each node its images.
 //!
-//! To debug, point `HEPTO_TAKEOVER_ROWS` to a FIFO, and write the steps to it: the cluster then
+//! To debug, point `HEPTO_ROWS` to a FIFO, and write the steps to it: the cluster then
 //! outlives a failed step. To retry with another build, replace the file in `HEPTO_NODE`.
 //! `power-off` and `power-on` restart the nodes, and their disks can be saved or restored between
 //! the two. `on-happy` moves the takeover to the home behind CGNAT.
@@ -16,7 +16,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Lab, Machine, Node, ensure, shell, until};
+use hepto_tests::{Lab, Machine, Node, ensure, guide, shell, until};
 
 use super::homes::Outage;
 use super::tutorial::wordpress::{
@@ -30,12 +30,11 @@ use crate::cluster::{Cluster, install_images};
 use crate::moved::start_replaced_node;
 use crate::node::{data_dir, k3s_pid, parent, sigkill, wait_for_state};
 use crate::process::{spawn_piped, wait};
-use crate::report::{Report, selected_rows};
+use crate::report::{ROWS_ENV, Report, selected_rows};
 
-const ROWS_ENV: &str = "HEPTO_TAKEOVER_ROWS";
 const ROWS: &str =
     "ingress,change,deploy,fill,idle,destroy,dry-run,takeover,data,change,reboot,old-master";
-const COMMAND: &str = "hepto-node master takeover --identity operator.key";
+const SECTION: &str = "recover/lost-node.md#take-over-the-master";
 const NAME: &str = "acides.dedyn.io";
 /// From the start of the command until a visitor reads the site.
 const TARGET: Duration = Duration::from_secs(300);
@@ -60,7 +59,7 @@ pub fn check(report: &mut Report) {
         checksum: String::new(),
     };
     let is_interactive = std::env::var(ROWS_ENV).is_ok_and(|rows| rows.starts_with('/'));
-    for row in selected_rows(ROWS_ENV, ROWS) {
+    for row in selected_rows(ROWS) {
         let (what, step) = step(&row);
         report.check(what, || {
             let result = catch_unwind(AssertUnwindSafe(|| step(&mut scenario)));
@@ -197,7 +196,10 @@ impl Scenario<'_> {
         let list = format!("cd {directory:?}; ls -A . ../srv /run/netns; cksum *.toml *.key");
         let before = run(&list);
         let start = Instant::now();
-        println!("{}", run(&format!("{COMMAND} --dry-run 2>&1")));
+        println!(
+            "{}",
+            run(&format!("{} --dry-run 2>&1", guide::block(SECTION)))
+        );
         let after = run(&list);
         ensure(after == before, format!("{before}\nbecame\n{after}"))?;
         Ok(seconds_since(start))
@@ -233,7 +235,10 @@ impl Scenario<'_> {
     /// Logs the command's output, and gives the new master its images.
     fn run_takeover(&mut self, start: Instant) -> Result<(), String> {
         let machine = &self.machines[self.host];
-        let script = self.tutorial.shell.script(&format!("{COMMAND} --yes 2>&1"));
+        let script = self
+            .tutorial
+            .shell
+            .script(&format!("{} --yes 2>&1", guide::block(SECTION)));
         let mut child = spawn_piped(
             machine.home.space(),
             Command::new("sh").args(["-c", &script]),

@@ -85,7 +85,10 @@ pub fn check(report: &mut Report) {
     }
     report.step("nothing else causes a message", || {
         for Received { text, .. } in &received {
-            ensure!(FAULTS.iter().any(|it| text.contains(it.subject)), "{text}");
+            ensure!(
+                FAULTS.iter().any(|fault| text.contains(fault.subject)),
+                "{text}"
+            );
         }
         Ok(())
     });
@@ -134,7 +137,7 @@ fn work(gitea: &Gitea, start: Instant, repaired_at: &mut Option<Instant>) -> Res
             *repaired_at = Some(Instant::now());
             FAULTS
                 .iter()
-                .try_for_each(|it| kubectl(master, it.repair))?;
+                .try_for_each(|fault| kubectl(master, fault.repair))?;
         }
         let (target, replicas) = [("pluto", 0), ("mars", 3)][rounds % 2];
         kubectl(master, "-n shop rollout restart deployment/web")?;
@@ -163,8 +166,11 @@ fn check_fault(
     start: Instant,
     repaired_at: Option<Instant>,
 ) -> Result<String> {
-    let own = Vec::from_iter(received.iter().filter(|it| it.text.contains(fault.subject)));
-    let texts = Vec::from_iter(own.iter().map(|it| &it.text));
+    let own: Vec<_> = received
+        .iter()
+        .filter(|message| message.text.contains(fault.subject))
+        .collect();
+    let texts: Vec<_> = own.iter().map(|message| &message.text).collect();
     ensure!(own.len() == 2, "{texts:?}");
     ensure!(
         texts[0].contains(fault.cause) && texts[1].starts_with("Resolved"),

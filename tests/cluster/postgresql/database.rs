@@ -164,7 +164,10 @@ fn commits() -> Result<Vec<Commit>> {
 
 /// Returns the longest time without a confirmed commit since `start`.
 pub fn longest_gap(start: f64) -> Result<Duration> {
-    let times = Vec::from_iter(commits()?.iter().map(|commit| commit.confirmed_at));
+    let times: Vec<_> = commits()?
+        .iter()
+        .map(|commit| commit.confirmed_at)
+        .collect();
     let gaps = times.windows(2).filter(|pair| pair[0] > start);
     Ok(Duration::from_secs_f64(
         gaps.map(|pair| pair[1] - pair[0]).fold(0.0, f64::max),
@@ -179,8 +182,6 @@ pub fn forget_commits_after(time: f64) -> Result<()> {
         .lines()
         .zip(commits()?)
         .filter(|(_, commit)| commit.confirmed_at < time);
-    Ok(fs::write(
-        path,
-        String::from_iter(kept.map(|(line, _)| format!("{line}\n"))),
-    )?)
+    let kept: String = kept.map(|(line, _)| format!("{line}\n")).collect();
+    Ok(fs::write(path, kept)?)
 }

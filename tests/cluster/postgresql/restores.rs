@@ -3,13 +3,11 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, ensure};
+use hepto_tests::{guide, parameter};
 
 use super::database::{Database, forget_commits_after, now};
 use crate::check::{eventually, seconds, seconds_since};
-use crate::masters::env_number;
 
-/// How often a table is dropped and restored.
-const REPETITIONS_ENV: &str = "HEPTO_RESTORES";
 const OPERATOR_DELAY: Duration = Duration::from_secs(25);
 const SCALE_OPERATOR: &str =
     "scale --namespace cnpg-system deployment cnpg-controller-manager --replicas";
@@ -52,7 +50,7 @@ pub fn rehearsed(database: &mut Database<'_>) -> Result<String> {
 
 pub fn dropped_table(database: &mut Database<'_>) -> Result<String> {
     let mut times = Vec::new();
-    for _ in 0..env_number(REPETITIONS_ENV).unwrap_or(5) {
+    for _ in 0..parameter("restores", 5_u32) {
         let (before_backup, after_backup) = database.under_writes(|| {
             let before_backup = now();
             database.back_up()?;
@@ -63,7 +61,9 @@ pub fn dropped_table(database: &mut Database<'_>) -> Result<String> {
         })?;
         forget_commits_after(before_backup)?;
         let start = Instant::now();
-        let restore = database.try_run(&format!("volume restore database --at {after_backup}"))?;
+        let command =
+            guide::block("apps/postgresql.md#restore").replace("2h ago", &after_backup.to_string());
+        let restore = database.try_run(command.trim_start_matches("hepto-node "))?;
         restore.require(0, &["replicas are DELETED"])?;
         times.push(seconds(start.elapsed()));
         database.verify(3)?;

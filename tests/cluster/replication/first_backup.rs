@@ -20,7 +20,7 @@ use crate::{TIMEOUT, pods};
 const MASTERS: [&str; 3] = ["venus", "mars", "pluto"];
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 const UPLOAD_MEGABITS: u32 = 20;
-const QUEUE_MS: u32 = 300;
+const QUEUE_DELAY: Duration = Duration::from_millis(300);
 /// Two copies take more than two minutes.
 const VOLUME_BYTES: u64 = 150_000_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -67,7 +67,7 @@ fn start() -> (Cluster, Router) {
         };
         spec.with("backup", "space = \"8G\"")
     };
-    let mut cluster = Cluster::with_layout(&[(1, "mars"), (3, "pluto")], |_, it| as_master(it));
+    let mut cluster = Cluster::with_layout(&[(1, "mars"), (3, "pluto")], |_, spec| as_master(spec));
     let (router, home) = Router::create(&cluster.lab, 4);
     // The lab's public IPv4 addresses are in a private range, which the node never limits.
     router.drop_family("ip");
@@ -75,7 +75,7 @@ fn start() -> (Cluster, Router) {
     for node in &cluster.nodes[..2] {
         SlowLink::insert(&cluster.lab.internet, node.home(), ROUND_TRIP / 2);
     }
-    router.limit_upload(UPLOAD_MEGABITS, QUEUE_MS);
+    router.limit_upload(UPLOAD_MEGABITS, QUEUE_DELAY);
     cluster.nodes.iter_mut().for_each(Node::start);
     homes::wait_until_ready(&cluster);
     (cluster, router)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use hepto_tests::{Node, NodeSpec};
 
 use crate::check::retry_or_panic;
-use crate::cluster::{Cluster, K3S_IMAGES_ENV};
+use crate::cluster::Cluster;
 use crate::node::{generate_operator_key, wait_for_state};
 use crate::objects::get;
 
@@ -35,10 +35,6 @@ pub fn start_with(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeS
 
 /// Like [`start_with`], without starting the nodes.
 pub fn create(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
-    assert!(
-        matches!(provisioner, Provisioner::Disabled) || std::env::var_os(K3S_IMAGES_ENV).is_some(),
-        "the local-path provisioner needs the images of k3s: set {K3S_IMAGES_ENV}"
-    );
     let recipient = generate_operator_key();
     let disabled = match provisioner {
         Provisioner::Enabled => format!("{UNUSED_ADD_ONS},coredns"),

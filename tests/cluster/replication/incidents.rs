@@ -11,11 +11,9 @@ use super::homes::{self, Provisioner};
 use crate::check::eventually;
 use crate::gitea::{DATABASE, FILES, Gitea, REPOSITORIES};
 use crate::node::wait_for_state;
-use crate::report::Report;
+use crate::report::{ROWS_ENV, Report};
 use crate::terminal::{self, PROMPT, Transcript};
 
-/// Selects scenarios: names from [`SCENARIOS`] or [`SPLIT`], separated by commas.
-const INCIDENTS_ENV: &str = "HEPTO_INCIDENTS";
 const PRIMARY: &str = "venus";
 const TARGET: &str = "pluto";
 
@@ -72,12 +70,12 @@ const SPLIT: &str = "split";
 pub fn check(report: &mut Report) {
     let mut names = SCENARIOS.map(|(name, ..)| name).to_vec();
     names.push(SPLIT);
-    let selection = std::env::var(INCIDENTS_ENV).unwrap_or_else(|_| names.join(","));
+    let selection = std::env::var(ROWS_ENV).unwrap_or_else(|_| names.join(","));
     let selected: Vec<&str> = selection.split(',').collect();
     for name in &selected {
         assert!(
             names.contains(name),
-            "{INCIDENTS_ENV}: {name:?} is not one of {names:?}"
+            "{ROWS_ENV}: {name:?} is not one of {names:?}"
         );
     }
     let mut cluster = homes::start(Provisioner::Enabled);

@@ -1,16 +1,15 @@
-//! The stall that a backup causes with a million empty files (`HEPTO_FILES`) beside two busy databases.
+//! The stall that a backup causes with a million empty files beside two busy databases.
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use hepto_tests::ensure;
+use hepto_tests::{ensure, parameter};
 use serde_json::{Value, json};
 
 use super::database::{ACKNOWLEDGED, DATABASES};
 use super::shop::{FILES, Shop, Size, VOLUMES, digest};
 use crate::check::{seconds_since, wait_for};
-use crate::masters::env_number;
 use crate::node::data_dir;
 use crate::pods;
 use crate::report::Report;
@@ -20,12 +19,12 @@ const BACKUPS: u32 = 5;
 const CLOCK: &str = "trap exit TERM; exec 3<> <(:) >>/out/clock; \
     while :; do echo ${EPOCHREALTIME/./}; read -t 0.01 -u 3; done";
 /// A shorter gap in that log is scheduling latency.
-const MIN_STALL_MS: u64 = 40;
+const MIN_STALL: Duration = Duration::from_millis(40);
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
     let size = Size {
-        files: env_number("HEPTO_FILES").unwrap_or(1_000_000),
+        files: parameter("files", 1_000_000),
         file_bytes: 0,
         ..Size::SMALL
     };
@@ -81,12 +80,16 @@ fn back_up(shop: &Shop) -> Result<String, String> {
     shop.master().volume("backup shop")?;
     let took = seconds_since(start);
     let ticks = read_clock();
-    let ticks = Vec::from_iter(ticks.lines().skip(old_ticks).flat_map(str::parse::<u64>));
+    let ticks: Vec<_> = ticks
+        .lines()
+        .skip(old_ticks)
+        .flat_map(str::parse::<u64>)
+        .collect();
     ensure(ticks.len() > 1, "the clock has stopped")?;
     let gaps = ticks
         .windows(2)
-        .map(|pair| pair[1].saturating_sub(pair[0]) / 1000);
-    let stalls = Vec::from_iter(gaps.filter(|gap| *gap >= MIN_STALL_MS));
+        .map(|pair| Duration::from_micros(pair[1].saturating_sub(pair[0])));
+    let stalls: Vec<_> = gaps.filter(|gap| *gap >= MIN_STALL).collect();
     let log = shop.node("venus").log().split_off(old_log);
     println!("{log}");
     ensure(!log.contains("listing all files"), &log)?;
@@ -98,5 +101,5 @@ fn back_up(shop: &Shop) -> Result<String, String> {
             ensure(snapshot["consistent"] == true, snapshot)?;
         }
     }
-    Ok(format!("{took}; the pod stalled for {stalls:?} ms"))
+    Ok(format!("{took}; the pod stalled for {stalls:.1?}"))
 }

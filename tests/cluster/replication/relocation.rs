@@ -3,12 +3,12 @@
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
+use hepto_tests::parameter;
 use serde_json::json;
 
 use super::shop::{FILES, Shop, Size, VOLUMES, for_each_database};
 use crate::TIMEOUT;
 use crate::check::{retry, seconds, seconds_since, verdict, wait_for};
-use crate::masters::env_number;
 use crate::node::wait_for_state;
 use crate::report::Report;
 
@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Runs all checks.
 pub fn check(report: &mut Report) {
     let mut size = Size::from_environment();
-    let total_mb = env_number("HEPTO_TOTAL_MB").unwrap_or(1000);
+    let total_mb: u64 = parameter("total-mb", 1000);
     size.file_bytes = (total_mb.saturating_sub(2 * size.database_mb) * 1_000_000) / size.files;
     let mut shop = Shop::start(report, size, &json!({}));
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use hepto_tests::{
-    Node, RepositoryCopy, SlowLink, Transactions, ensure, files_under, local_path_volume,
+    Node, RepositoryCopy, SlowLink, Transactions, ensure, files_under, local_path_volume, parameter,
 };
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -16,7 +16,6 @@ use super::database::{ACKNOWLEDGED, DATABASES, Database, USER};
 use super::homes::{self, Provisioner};
 use crate::check::{retry, seconds_since, verdict};
 use crate::cluster::Cluster;
-use crate::masters::env_number;
 use crate::node::{data_dir, operator_key};
 use crate::objects::kubectl;
 use crate::report::Report;
@@ -50,8 +49,8 @@ impl Size {
 
     pub fn from_environment() -> Size {
         Size {
-            database_mb: env_number("HEPTO_DATABASE_MB").unwrap_or(200),
-            files: env_number("HEPTO_FILES").unwrap_or(20_000),
+            database_mb: parameter("database-mb", 200),
+            files: parameter("files", 20_000),
             ..Size::SMALL
         }
     }

@@ -8,14 +8,13 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{PodFreezer, RepositoryCopy, Transactions, ensure};
+use hepto_tests::{PodFreezer, RepositoryCopy, Transactions, ensure, parameter};
 use serde_json::json;
 
 use super::database::{DATABASES, Database};
 use super::shop::{FILES, Shop, Size};
 use crate::TIMEOUT;
 use crate::check::{retry, seconds, seconds_since, wait_for};
-use crate::masters::env_number;
 use crate::node::wait_for_state;
 use crate::objects::{elements, get, kubectl};
 use crate::report::Report;
@@ -38,7 +37,7 @@ struct Snapshot {
 /// Runs all checks.
 pub fn check(report: &mut Report) {
     let mut shop = Shop::start(report, Size::from_environment(), &json!({}));
-    let count = env_number("HEPTO_SNAPSHOTS").unwrap_or(100) as usize;
+    let count: usize = parameter("snapshots", 100);
     let freezer = PodFreezer::of(shop.node("venus"));
     let is_done = AtomicBool::new(false);
     let (sender, receiver) = mpsc::sync_channel(2 * DATABASES.len());

@@ -16,7 +16,7 @@ use crate::process::nft;
 const MAX_GB_PER_MONTH: f64 = 0.1;
 /// After a change, the polling of volumes takes this long to back off to its idle interval.
 const SETTLE_TIME: Duration = Duration::from_secs(900);
-/// A master polls each node at least this often. `HEPTO_CALM` can extend it.
+/// A master polls each node at least this often. `idle-seconds` can extend it.
 const MIN_OBSERVATION: Duration = Duration::from_secs(300);
 /// Ethernet, IPv6, UDP, WireGuard, and the most padding.
 const TUNNEL_BYTES: u64 = 14 + 40 + 8 + 32 + 15;

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, ensure};
-use hepto_tests::Node;
+use hepto_tests::{Node, guide};
 use serde_json::Value;
 
 use super::application::{Application, Kind};
@@ -76,7 +76,8 @@ fn check_isolation(copy: &Application<'_>, original: &Application<'_>) -> Result
     );
     let Kind { name, port, .. } = copy.kind;
     let reachable = |target: &Application<'_>| {
-        let addresses = Vec::from_iter(target.pod_fields(POD_ADDRESSES)?).join(" ");
+        let addresses: Vec<_> = target.pod_fields(POD_ADDRESSES)?.into_iter().collect();
+        let addresses = addresses.join(" ");
         let script = format!(
             "for host in {addresses}; do timeout 5 bash -c \": </dev/tcp/$host/{port}\" && echo $host; done; true"
         );
@@ -84,7 +85,7 @@ fn check_isolation(copy: &Application<'_>, original: &Application<'_>) -> Result
             "--namespace {} exec deployment/{name} -- bash -c",
             copy.kind.namespace
         );
-        let arguments = Vec::from_iter(exec.split(' ').chain([script.as_str()]));
+        let arguments: Vec<_> = exec.split(' ').chain([script.as_str()]).collect();
         copy.cluster
             .master()
             .kubectl(&arguments)
@@ -167,10 +168,8 @@ pub fn killed(original: &Application<'_>) -> Result<String> {
 
 fn rehearse(original: &Application<'_>, text: &str, options: &str) -> Result<Transcript> {
     let path = original.script("site_path")?;
-    original.try_volume(
-        "rehearse",
-        &format!("--yes --expect {text} --path {} {options}", path.trim()),
-    )
+    let command = guide::block("backups/restore.md#rehearse-a-recovery").replace("Acides", text);
+    original.try_guide(&format!("{command} --path {} {options}", path.trim()))
 }
 
 fn copy_of<'a>(original: &Application<'a>) -> Application<'a> {

@@ -3,12 +3,11 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use hepto_tests::shell;
+use hepto_tests::{guide, parameter, shell};
 
 use super::application::{Application, CTR};
 use crate::check::{eventually, seconds_since};
 use crate::cluster::Cluster;
-use crate::masters::env_number;
 use crate::terminal;
 
 /// At this rate, 1 GB takes over 6 minutes to reach another home.
@@ -16,11 +15,12 @@ const LINK_MEGABITS: u32 = 20;
 
 pub fn first_backup(application: &Application<'_>) -> Result<String> {
     application.back_up()?;
-    Ok(Vec::from_iter(application.pod_fields("spec.containers[*].image")?).join(", "))
+    let images = application.pod_fields("spec.containers[*].image")?;
+    Ok(images.into_iter().collect::<Vec<_>>().join(", "))
 }
 
 pub fn deleted_namespace(application: &Application<'_>) -> Result<String> {
-    let megabytes = env_number("HEPTO_TOTAL_MB").unwrap_or(1000);
+    let megabytes: u64 = parameter("total-mb", 1000);
     let in_files = |script: &str| {
         let (node, directory) = application.locate(application.kind.claims[0])?;
         terminal::run(
@@ -33,7 +33,12 @@ pub fn deleted_namespace(application: &Application<'_>) -> Result<String> {
     ))?;
     let saved = application.save()?;
     application.delete_namespace()?;
-    let took = with_slow_links(application.cluster, || timed_restore(application, "--yes"))?;
+    let took = with_slow_links(application.cluster, || {
+        let restore = guide::block("backups/restore.md#bring-back-a-deleted-namespace");
+        let start = Instant::now();
+        application.try_guide(&restore)?.require(0, &[])?;
+        Ok(seconds_since(start))
+    })?;
     application.check(&saved)?;
     in_files("cksum media/* | cmp - ~/media.sums; rm -r media")?;
     application.script("upgrade")?;

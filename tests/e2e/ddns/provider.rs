@@ -55,9 +55,9 @@ impl State {
             let address = cloudflare
                 .contents(NAME)
                 .first()
-                .and_then(|it| it.parse().ok());
+                .and_then(|text| text.parse().ok());
             self.records
-                .extend(address.map(|it: Ipv4Addr| (NAME.into(), it)));
+                .extend(address.map(|address: Ipv4Addr| (NAME.into(), address)));
             return plain(status, &body);
         }
         let target = request.target.as_str();

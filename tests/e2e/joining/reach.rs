@@ -36,7 +36,9 @@ fn member_that_responds_replaces_an_offline_anchor() {
         let mut mars = Master::with_port_forward(lab);
         let lans = [2, 3].map(|number| Lan::new(lab, number, "192.168.1"));
         lans[0].forward_port(FORWARDED);
-        let [second, third] = lans.each_ref().map(|it| it.machine(lab, 2, Families::Ipv4));
+        let [second, third] = lans
+            .each_ref()
+            .map(|lan| lan.machine(lab, 2, Families::Ipv4));
         let venus = mars.add(&second, "venus", &["--address", FORWARDED]);
         wait_for_peer(&mars.node, "venus");
         let token = mars.invite("pluto");

@@ -106,7 +106,11 @@ fn new_token_gives_a_running_node_the_masters_new_address() {
         // The new address is usable once duplicate address detection has finished.
         let (token, _) = within(TIMEOUT, "the token has another address", || {
             let token = mars.invite("venus");
-            (token.len() > first.len()).then_some(token).ok_or("no")
+            if token.len() > first.len() {
+                Ok(token)
+            } else {
+                Err("no")
+            }
         });
         let joined = machine.join(&token, &["--port=4000"]);
         joined.assert(0, &["its settings stay", "2 of 2 nodes reachable"]);
@@ -142,7 +146,9 @@ fn interrupted_join_leaves_nothing_on_a_server() {
         let interrupt = |signal| {
             let mut join = server.spawn_join(&token);
             until(TIMEOUT, "the NAT uplink exists", || {
-                leftovers().iter().any(|it| it.contains("heptonat"))
+                leftovers()
+                    .iter()
+                    .any(|leftover| leftover.contains("heptonat"))
             });
             let pid = Pid::from_raw(join.id().cast_signed());
             kill(pid, signal).expect("it runs");

@@ -41,7 +41,7 @@ fn only_the_primary_appends_and_its_garbage_harms_nothing() {
         let open = json!({ "volume": volume["id"], "append": append });
 
         let mars = SocketAddr::new(cluster.master().overlay()[1], STREAM_PORT);
-        let [venus, pluto] = ["venus", "pluto"].map(|it| cluster.node(it).netns().unwrap());
+        let [venus, pluto] = ["venus", "pluto"].map(|name| cluster.node(name).netns().unwrap());
         let as_primary = || {
             let open = || {
                 let mut client = Client::connect(&venus, mars)?;
@@ -63,10 +63,16 @@ fn only_the_primary_appends_and_its_garbage_harms_nothing() {
         let as_master = connect().request(CONTROL, &json!({ "sync": {} }));
         assert!(!as_master.is_ok_and(|response| response["report"].is_object()));
 
-        let snapshot = history.iter().find(|it| it["node"] == "mars").unwrap();
+        let snapshot = history
+            .iter()
+            .find(|backup| backup["node"] == "mars")
+            .unwrap();
         send_garbage(as_primary, text(snapshot, "snapshot"));
         let files = files_under(&cluster.master().backup_directory());
-        let sizes = files.iter().flat_map(std::fs::metadata).map(|it| it.size());
+        let sizes = files
+            .iter()
+            .flat_map(std::fs::metadata)
+            .map(|metadata| metadata.size());
         assert!(sizes.sum::<u64>() <= OFFERED_BYTES);
         assert_eq!(cluster.master().volume_history(DATA).unwrap(), history);
         let after = cluster.copy_repository(DATA, "mars");

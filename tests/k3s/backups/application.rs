@@ -116,7 +116,9 @@ impl Cluster {
             // The file of a long test is too large to parse at every poll. Its last line may be
             // incomplete.
             let text = fs::read_to_string(&path).unwrap_or_default();
-            let line = text.split_inclusive('\n').rfind(|it| it.ends_with('\n'));
+            let line = text
+                .split_inclusive('\n')
+                .rfind(|line| line.ends_with('\n'));
             match Transactions::parse(line.unwrap_or_default())?.0.pop() {
                 Some(last) if last.time > start => Ok(()),
                 last => Err(format!("its last transaction there is {last:?}")),
@@ -141,8 +143,9 @@ impl Cluster {
 
 /// Returns a StatefulSet whose one pod writes to these claims.
 pub fn stateful_set(name: &str, claims: &[&str]) -> Value {
-    let source = |it: &&str| json!({ "name": it, "persistentVolumeClaim": { "claimName": it } });
-    let mount = |it: &&str| json!({ "name": it, "mountPath": format!("/{it}") });
+    let source =
+        |claim: &&str| json!({ "name": claim, "persistentVolumeClaim": { "claimName": claim } });
+    let mount = |claim: &&str| json!({ "name": claim, "mountPath": format!("/{claim}") });
     let sources: Value = claims.iter().map(source).collect();
     let mounts: Value = claims.iter().map(mount).collect();
     let containers = json!([{ "name": "writer", "volumeMounts": mounts }]);

@@ -113,7 +113,9 @@ fn check_listing(cluster: &Cluster) {
     let paths = |arguments: &str| {
         let entries = cluster.run(&format!("files {FILES} {arguments}"));
         let entries = entries.as_array().expect("an array").iter();
-        Vec::from_iter(entries.map(|entry| text(entry, "path").to_owned()))
+        entries
+            .map(|entry| text(entry, "path").to_owned())
+            .collect::<Vec<_>>()
     };
     assert_eq!(paths(""), ["note", "uploads"]);
     assert_eq!(

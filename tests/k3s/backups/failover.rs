@@ -75,7 +75,7 @@ fn automatic_failover_never_has_two_writers() {
         cluster.wait_for_write(&successor);
         cluster.lab.internet.heal(&home).unwrap();
         let mut on_venus = cluster.acknowledged();
-        on_venus.0.retain(|it| it.node == "venus");
+        on_venus.0.retain(|transaction| transaction.node == "venus");
         check_diverged_copy(&cluster, &on_venus);
         assert_eq!(cluster.acknowledged().writers(), ["venus", &successor]);
         cluster.stop();
@@ -97,7 +97,7 @@ fn fenced_primary_resumes_if_no_failover_was_possible() {
             "the primary stays fenced for the delay",
             || {
                 let last = cluster.acknowledged().0.pop().expect("a transaction");
-                freezer.is_frozen() && last.time.elapsed().is_ok_and(|it| it.as_secs() > 20)
+                freezer.is_frozen() && last.time.elapsed().is_ok_and(|age| age.as_secs() > 20)
             },
         );
         assert_eq!(cluster.acknowledged().writers(), ["venus"]);
@@ -130,9 +130,12 @@ fn start_with_automatic_failover() -> Cluster {
 fn wait_for_successor(cluster: &Cluster) -> String {
     let poll = || {
         let acknowledged = cluster.acknowledged();
-        let successor = acknowledged.0.iter().find(|it| it.node != "venus");
+        let successor = acknowledged
+            .0
+            .iter()
+            .find(|transaction| transaction.node != "venus");
         successor
-            .map(|it| it.node.clone())
+            .map(|transaction| transaction.node.clone())
             .ok_or("only venus wrote")
     };
     let (successor, _) = within(OPERATION_TIMEOUT, "another node takes over", poll);
@@ -144,13 +147,17 @@ fn wait_for_successor(cluster: &Cluster) -> String {
 fn check_diverged_copy(cluster: &Cluster, on_venus: &Transactions) {
     let lost = journal(&cluster.directory(DATA)).check_contains(on_venus);
     assert!(lost.is_err(), "venus has written after its last backup");
-    cluster.wait_for_volume(DATA, "has diverged", |it| {
-        it["diverged"] == json!(["venus"])
+    cluster.wait_for_volume(DATA, "has diverged", |volume| {
+        volume["diverged"] == json!(["venus"])
     });
     cluster.wait_for_problem(DATA, true);
     let diverged = || {
         let history = cluster.master().volume_history(DATA)?;
-        Ok::<_, String>(history.into_iter().find(|it| it["kind"] == "diverged"))
+        Ok::<_, String>(
+            history
+                .into_iter()
+                .find(|backup| backup["kind"] == "diverged"),
+        )
     };
     let (entry, _) = within(OPERATION_TIMEOUT, "the history has it", || {
         diverged()?.ok_or("no diverged snapshot".to_owned())
@@ -165,7 +172,9 @@ fn check_diverged_copy(cluster: &Cluster, on_venus: &Transactions) {
     assert_eq!(rescued.check_contains(on_venus), Ok(()));
 
     cluster.run("discard blog/data --yes");
-    cluster.wait_for_volume(DATA, "has one copy", |it| it["diverged"] == json!([]));
+    cluster.wait_for_volume(DATA, "has one copy", |volume| {
+        volume["diverged"] == json!([])
+    });
     until(OPERATION_TIMEOUT, "the snapshot is deleted", || {
         diverged() == Ok(None)
     });

@@ -204,7 +204,7 @@ impl Cluster {
 
     /// Returns the directory of a volume's repository on a backup node.
     pub fn repository(&self, name: &str, node: &str) -> PathBuf {
-        let volume = self.wait_for_volume(name, "has an ID", |it| it["id"].is_string());
+        let volume = self.wait_for_volume(name, "has an ID", |volume| volume["id"].is_string());
         let directory = self.node(node).backup_directory();
         directory.join(volume["id"].as_str().expect("an ID"))
     }

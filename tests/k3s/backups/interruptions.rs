@@ -96,7 +96,8 @@ fn interrupt_backup(cluster: &mut Cluster, step: Step, node: &str, fault: Fault)
         cluster.wait_for_operations();
         fs::write(&video, random_bytes(5 << 20)).expect("write a file");
         let packs = || {
-            let is_pack = |file: &&PathBuf| fs::metadata(file).is_ok_and(|it| it.len() > 1 << 20);
+            let is_pack =
+                |file: &&PathBuf| fs::metadata(file).is_ok_and(|metadata| metadata.len() > 1 << 20);
             files_under(&repository)
                 .iter()
                 .filter(is_pack)
@@ -126,9 +127,11 @@ fn reaches_step(cluster: &Cluster, mut is_reached: impl FnMut() -> bool) -> bool
             return Ok(true);
         }
         let operations = cluster.master().volume("list")?["operations"].take();
-        (operations == json!([]))
-            .then(&mut is_reached)
-            .ok_or(operations.to_string())
+        if operations == json!([]) {
+            Ok(is_reached())
+        } else {
+            Err(operations.to_string())
+        }
     };
     within(2 * OPERATION_TIMEOUT, "the step or the end", poll).0
 }
@@ -138,7 +141,7 @@ fn first_snapshots(cluster: &Cluster) -> [String; 2] {
     let poll = || {
         let history = cluster.master().volume_history(DATA)?;
         let first = |node: &str| {
-            let first = history.iter().rfind(|it| it["node"] == node);
+            let first = history.iter().rfind(|backup| backup["node"] == node);
             let first = first.ok_or(format!("none on {node}: {history:?}"))?;
             Ok::<_, String>(text(first, "snapshot").to_owned())
         };

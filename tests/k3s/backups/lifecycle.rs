@@ -54,8 +54,8 @@ fn lost_backup_node_is_replaced() {
             _ => spec.with("backup", OFFER),
         });
         cluster.deploy(&json!({ "hepto-node/backup-interval": "5s" }), &["data"]);
-        let volume = cluster.wait_for_volume(DATA, "has two backups", |it| {
-            it["state"] == "protected" && it["backups"][1]["snapshot"].is_string()
+        let volume = cluster.wait_for_volume(DATA, "has two backups", |volume| {
+            volume["state"] == "protected" && volume["backups"][1]["snapshot"].is_string()
         });
         let lost = text(&volume["backups"][0], "node");
         cluster.node_mut(lost).power_off();
@@ -77,7 +77,7 @@ fn included_directory_is_backed_up_and_restored() {
     isolated(|| {
         // The test's own directory has keys, so `node.data` must not be inside it.
         let data = tempfile::tempdir().unwrap();
-        let [included, other] = ["photos", "scratch"].map(|it| data.path().join(it));
+        let [included, other] = ["photos", "scratch"].map(|name| data.path().join(name));
         for directory in [&included, &other] {
             fs::create_dir(directory).unwrap();
             fs::write(directory.join("album"), MARKER).unwrap();
@@ -114,7 +114,12 @@ fn check_nothing_is_offered_by_default(cluster: &Cluster) {
 fn check_history_grows(cluster: &Cluster) {
     let poll = || {
         let history = cluster.master().volume_history(DATA)?;
-        let count = |node: &str| history.iter().filter(|it| it["node"] == node).count();
+        let count = |node: &str| {
+            history
+                .iter()
+                .filter(|backup| backup["node"] == node)
+                .count()
+        };
         match count("mars").min(count("pluto")) {
             0..3 => Err(format!("{history:?}")),
             _ => Ok(history),
@@ -122,9 +127,9 @@ fn check_history_grows(cluster: &Cluster) {
     };
     let (history, _) = within(OPERATION_TIMEOUT, "three backups per node", poll);
     assert!(history.is_sorted_by(|a, b| text(a, "time") >= text(b, "time")));
-    let is_regular = |it: &Value| it["kind"] == "regular" && it["primary"] == "venus";
+    let is_regular = |backup: &Value| backup["kind"] == "regular" && backup["primary"] == "venus";
     assert!(history.iter().all(is_regular), "{history:?}");
-    assert!(history.iter().any(|it| it["consistent"] == true));
+    assert!(history.iter().any(|backup| backup["consistent"] == true));
 }
 
 fn check_repositories(cluster: &Cluster) {
@@ -146,7 +151,10 @@ fn check_repositories(cluster: &Cluster) {
     // They are in the primary's home.
     for node in ["venus", "ceres"] {
         let files = files_under(&cluster.node(node).backup_directory());
-        assert!(!files.iter().any(|it| it.ends_with("config")), "{files:?}");
+        assert!(
+            !files.iter().any(|file| file.ends_with("config")),
+            "{files:?}"
+        );
     }
 }
 
@@ -166,7 +174,7 @@ fn check_reports(cluster: &Cluster) {
     within(TIMEOUT, "the metrics have the volume", || {
         let metrics = fetch(master, "/metrics");
         let has_all = samples.iter().all(|sample| metrics.contains(sample));
-        has_all.then_some(()).ok_or(metrics)
+        if has_all { Ok(()) } else { Err(metrics) }
     });
     let page = fetch(master, "/").replace("&#x2f;", "/");
     assert!(page.contains(DATA), "{page}");
@@ -198,5 +206,8 @@ fn purge_warning(node: &Node) -> String {
 /// Returns the indented lines that follow [`ONLY_COPY`].
 fn only_copies(warning: &str) -> String {
     let lines = warning.lines().skip_while(|line| !line.contains(ONLY_COPY));
-    lines.skip(1).take_while(|it| it.starts_with(' ')).collect()
+    lines
+        .skip(1)
+        .take_while(|line| line.starts_with(' '))
+        .collect()
 }

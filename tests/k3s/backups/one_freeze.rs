@@ -35,9 +35,12 @@ fn two_backup_nodes_get_the_same_instant_from_one_freeze() {
             let target = tempfile::tempdir_in(hepto_tests::directory()).unwrap();
             let repository = cluster.copy_repository(DATA, node);
             let restored = repository.restore("latest", target.path()).unwrap();
-            let mut files = Vec::from_iter(files_under(&restored));
+            let mut files = files_under(&restored);
             files.sort();
-            Vec::from_iter(files.iter().map(|file| fs::read(file).unwrap()))
+            files
+                .iter()
+                .map(|file| fs::read(file).unwrap())
+                .collect::<Vec<_>>()
         });
         assert!(!mars.is_empty() && mars == pluto);
         cluster.stop();

@@ -102,7 +102,7 @@ fn interrupt_every_step(operation: Operation, fault: Fault) {
     }
     let first = cluster.wait_for_backups(DATA, &["mars", "pluto"]);
     let first = first["backups"].as_array().expect("an array");
-    let first = first.iter().find(|it| it["node"] == "mars");
+    let first = first.iter().find(|backup| backup["node"] == "mars");
     let first = text(first.expect("a backup on mars"), "snapshot");
     let mut number = 0;
     for party in [Party::Master, Party::Primary, Party::BackupNode] {
@@ -181,7 +181,7 @@ impl Run {
         cluster.run_with_retries("backup blog");
         let newest = || {
             let history = cluster.master().volume_history(DATA)?;
-            let newest = history.iter().find(|it| it["node"] == backup_node);
+            let newest = history.iter().find(|backup| backup["node"] == backup_node);
             let newest = newest.ok_or(format!("{history:?}"))?;
             Ok::<_, String>(text(newest, "snapshot").to_owned())
         };
@@ -234,9 +234,13 @@ impl Run {
         let start = Instant::now();
         let mut passed = vec![Begin(Start)];
         let error = loop {
-            if let Some(point) = passed.iter().copied().find(|it| remaining.contains(it)) {
+            if let Some(point) = passed
+                .iter()
+                .copied()
+                .find(|point| remaining.contains(point))
+            {
                 println!("  {} s: at {point:?}", start.elapsed().as_secs());
-                remaining.retain(|it| *it != point);
+                remaining.retain(|other| *other != point);
                 cluster.inject((node, fault), duration, || {
                     log.read();
                     point != End && log.has_ended
@@ -247,14 +251,17 @@ impl Run {
             let poll = || {
                 poll_fast(RECORD_POLL_INTERVAL, || {
                     passed = log.read();
-                    passed.retain(|it| remaining.contains(it));
+                    passed.retain(|point| remaining.contains(point));
                     !passed.is_empty() || log.has_ended
                 });
                 if !passed.is_empty() {
                     return Ok(None);
                 }
                 let record = cluster.record()?;
-                match record["finished"].as_array().and_then(|it| it.last()) {
+                match record["finished"]
+                    .as_array()
+                    .and_then(|finished| finished.last())
+                {
                     Some(last) if record["operation"].is_null() => Ok(Some(last["error"].clone())),
                     _ => Err(record["operation"].to_string()),
                 }

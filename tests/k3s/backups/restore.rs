@@ -81,7 +81,7 @@ fn check_restore_in_place(cluster: &Cluster, expected: &str) {
     assert_eq!(journal(&directory).check_gapless(), Ok(()));
 
     let history = cluster.master().volume_history(DATA).expect("history");
-    let safety = history.iter().find(|it| it["kind"] == "safety");
+    let safety = history.iter().find(|backup| backup["kind"] == "safety");
     let safety = text(safety.expect("a safety backup"), "snapshot");
     cluster.run(&format!("restore {DATA} --snapshot {safety} --into undo"));
     assert!(cluster.directory("blog/undo").join("unsaved").exists());

@@ -2,14 +2,14 @@
 //! [`Reconciler`] runs meanwhile.
 //!
 //! A round runs [`ROUND`] in a random order, with random writes before each command.
-//! `HEPTO_SEQUENCE_SEED` (0) selects the sequence, and `HEPTO_SEQUENCE_ROUNDS` (1) its length.
+//! The parameter `seed` selects the sequence, and `rounds` its length.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hepto_tests::{files_under, isolated_for, until};
+use hepto_tests::{files_under, isolated_for, parameter, until};
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
@@ -83,10 +83,10 @@ struct Sequence<'a> {
 
 #[test]
 fn random_commands_match_the_model() {
-    let seed = env_number("HEPTO_SEQUENCE_SEED", 0);
-    let rounds = env_number("HEPTO_SEQUENCE_ROUNDS", 1);
+    let seed: u32 = parameter("seed", 0);
+    let rounds: u32 = parameter("rounds", 1);
     isolated_for(rounds * hepto_tests::minutes(20), || {
-        println!("HEPTO_SEQUENCE_SEED={seed} HEPTO_SEQUENCE_ROUNDS={rounds}");
+        println!("HEPTO_PARAMS=seed={seed},rounds={rounds}");
         let cluster = Cluster::start();
         // The model cannot predict the contents of a scheduled backup.
         cluster.deploy(&json!({ "hepto-node/backup-interval": "7d" }), &CLAIMS);
@@ -399,9 +399,4 @@ impl<'a> Sequence<'a> {
 fn is_ready(pod: &Value) -> bool {
     let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-}
-
-fn env_number(variable: &str, default: u32) -> u32 {
-    let number = std::env::var(variable).map_or(Ok(default), |text| text.parse());
-    number.unwrap_or_else(|error| panic!("{variable} must be a number: {error}"))
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use hepto_tests::{NodeSpec, isolated_for, minutes, stdout, until};
+use hepto_tests::{NodeSpec, isolated_for, minutes, parameter, stdout, until};
 use serde_json::json;
 
 use super::application::{DATA, journal};
@@ -90,14 +90,14 @@ fn mount_disk(node: &str, kind: &str, gigabytes: usize) -> PathBuf {
     point
 }
 
-/// `make bench-backup` sets `HEPTO_STANDBY_GB`. To save disk space, all files have the same random
+/// `make bench-backup` sets `standby-gb`. To save disk space, all files have the same random
 /// content: the primary stores them as reflinks, and the repository once. The copy, on ext4, has the
 /// full size. Its disk has no room for a second one.
 #[test]
 #[ignore = "a measurement: make bench-backup, and at a small size make test-slow"]
 fn failover_downtime_with_a_standby_copy() {
     isolated_for(3 * TEST_TIMEOUT, || {
-        let gigabytes = std::env::var("HEPTO_STANDBY_GB").map_or(0, |text| text.parse().unwrap());
+        let gigabytes: usize = parameter("standby-gb", 0);
         let files = (gigabytes * 1000).max(10);
         let kind = if gigabytes == 0 { "ext4" } else { "xfs" };
         let size = gigabytes * 3 / 2 + 1;
@@ -143,7 +143,7 @@ fn failover_downtime_with_a_standby_copy() {
             fs::read(file(0)).unwrap()
         );
         let downtime = measure_failover(&mut cluster);
-        if let Some(path) = std::env::var_os("HEPTO_STANDBY_RESULT") {
+        if let Some(path) = std::env::var_os("HEPTO_OUTPUT") {
             fs::write(path, downtime.as_secs_f64().to_string()).unwrap();
         }
         cluster.restart("venus");

@@ -51,7 +51,7 @@ impl StepLog {
         let mut points = Vec::new();
         for line in self.master.read().lines() {
             let is_message = |text: &str| line.contains(&format!(" {text} application="));
-            if let Some(step) = self.steps.iter().find(|it| is_message(it.describe())) {
+            if let Some(step) = self.steps.iter().find(|step| is_message(step.describe())) {
                 self.current = *step;
                 points.push(Point::Begin(*step));
             } else if is_message("finished an operation") {
@@ -61,7 +61,7 @@ impl StepLog {
         }
         // A full disk can truncate a line, so it may not be valid JSON.
         let requests = self.requests.read();
-        for line in requests.lines().filter(|it| it.contains("\"DELETE\"")) {
+        for line in requests.lines().filter(|line| line.contains("\"DELETE\"")) {
             if line.contains("/persistentvolumes/") {
                 points.push(Point::DeleteVolume(self.current));
             } else if line.contains("/pods/") {
@@ -90,7 +90,7 @@ impl Tail {
     fn read(&mut self) -> String {
         let bytes = &mut self.incomplete;
         self.file.read_to_end(bytes).expect("read a log");
-        let end = bytes.iter().rposition(|it| *it == b'\n');
+        let end = bytes.iter().rposition(|byte| *byte == b'\n');
         let lines: Vec<u8> = bytes.drain(..end.map_or(0, |end| end + 1)).collect();
         String::from_utf8_lossy(&lines).into_owned()
     }

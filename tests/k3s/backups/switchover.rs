@@ -90,8 +90,8 @@ fn next_leader_continues_the_move() {
             3 * OPERATION_TIMEOUT,
             "another master records a step",
             || {
-                let mut others = cluster.nodes.iter().filter(|it| it.name() != leader);
-                others.any(|it| it.log().contains("operation=\"move\""))
+                let mut others = cluster.nodes.iter().filter(|node| node.name() != leader);
+                others.any(|node| node.log().contains("operation=\"move\""))
             },
         );
         cluster.node_mut(leader).start();

@@ -37,10 +37,11 @@ fn history_protection_and_pod_survive_an_upgrade_and_a_rollback() {
                 cluster.wait_until_protected("venus");
                 within(OPERATION_TIMEOUT, "the history is complete", || {
                     let missing = &history - &snapshots(&cluster);
-                    missing
-                        .is_empty()
-                        .then_some(())
-                        .ok_or(format!("{missing:?}"))
+                    if missing.is_empty() {
+                        Ok(())
+                    } else {
+                        Err(format!("{missing:?}"))
+                    }
                 });
             }
             cluster.wait_for_problem("blog", false);

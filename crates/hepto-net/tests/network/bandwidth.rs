@@ -160,15 +160,27 @@ fn rate_change_resizes_the_leaf_qdiscs_and_replaces_none() {
         assert_eq!(identities(&slow), identities(&fast));
         assert!(slow.contains("parent 1:18 limit 96Kb"), "{slow}");
         assert!(fast.contains("parent 1:18 limit 500000b"), "{fast}");
-        if slow.contains("fq_codel") {
-            assert!(slow.contains("target 18.2ms"), "{slow}");
-            assert!(fast.contains("target 5ms"), "{fast}");
-        }
 
         // Every kernel has pfifo, so it stands in for a kind other than bfifo.
         inside("tc qdisc replace dev uplink parent 1:20 pfifo");
         let slow = leaves_at(MEGA).await;
         assert!(slow.contains("qdisc pfifo "), "{slow}");
+        close(network).await;
+    });
+}
+
+#[test]
+#[ignore = "needs a kernel with fq_codel"]
+fn fq_codel_target_follows_the_rate() {
+    isolated(async || {
+        setup_lan();
+        let mut network = open_converged(settings()).await;
+        for (rate, target) in [(MEGA, "target 18.2ms"), (80 * MEGA, "target 5ms")] {
+            let limited = network.set_automatic_limit(Direction::Up, Some(rate));
+            limited.await.unwrap();
+            let leaves = inside("tc qdisc show dev uplink");
+            assert!(leaves.contains(target), "{leaves}");
+        }
         close(network).await;
     });
 }

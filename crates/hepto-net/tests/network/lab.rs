@@ -18,7 +18,7 @@ pub const MARKER: &str = "hepto:acides:mars";
 pub const NAMESPACE: &str = "hepto-acides.mars";
 pub const PIN: &str = "/run/netns/hepto-acides.mars";
 
-const ISOLATED: &str = "HEPTO_NET_TEST";
+const ISOLATED: &str = "HEPTO_ISOLATED";
 
 /// Re-executes the test in new namespaces.
 pub fn isolated<F: Future<Output = ()>>(test: impl FnOnce() -> F) {

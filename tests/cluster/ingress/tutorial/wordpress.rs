@@ -1,13 +1,13 @@
 //! The tutorials' WordPress site, as its visitor and its administrator use it.
 
-use hepto_tests::Node;
+use hepto_tests::{Node, guide};
 
 use super::NODES;
-use crate::TIMEOUT;
 use crate::check::{verdict, wait_for};
 use crate::ingress::site::ingress;
 use crate::ingress::visitor::{Family, Visitor};
 use crate::process::output;
+use crate::{TIMEOUT, guides};
 
 pub const URL: &str = "https://acides.dedyn.io/";
 pub const VOLUMES: [&str; 2] = ["site/files", "site/database"];
@@ -19,7 +19,7 @@ const TITLE: &str = "Acides";
 /// Runs a script in the document root.
 pub fn exec(master: &Node, script: &str) -> Result<String, String> {
     let exec = "-nsite exec deployment/wordpress -cwordpress -- sh -ec";
-    master.kubectl(&Vec::from_iter(exec.split(' ').chain([script])))
+    master.kubectl(&exec.split(' ').chain([script]).collect::<Vec<_>>())
 }
 
 /// Writes [`FILE`].
@@ -33,6 +33,42 @@ pub fn check_data(visitor: &Visitor) -> Result<String, String> {
     wait_for_title(visitor, Family::Ipv4)?;
     let file = wait_for(|| visitor.get(Family::Ipv4, &format!("{URL}{FILE}")))?;
     verdict(file == FILE_CONTENT, file).map(|_| "the same title and file".to_owned())
+}
+
+/// Runs a block of a guide on the master, with the tutorial's namespace.
+fn follow(master: &Node, block: &str) -> Result<String, String> {
+    guides::run(master, &block.replace("blog", "site")).map_err(|error| error.to_string())
+}
+
+/// Dumps the database, drops the table with the site's title, and loads the dump.
+pub fn dump_and_load(master: &Node) -> Result<String, String> {
+    let [_, dump] = guide::blocks("apps/import-and-export.md#dump-a-database");
+    let [_, load] = guide::blocks("apps/import-and-export.md#load-a-dump");
+    follow(master, &dump)?;
+    follow(
+        master,
+        &load.replace("<dump.sql", "<<<'DROP TABLE wp_options'"),
+    )?;
+    follow(master, &load)
+}
+
+/// Puts a password in front of the site, and removes it again.
+pub fn check_password(master: &Node, visitor: &Visitor) -> Result<String, String> {
+    // htpasswd would prompt for the password.
+    let block = guide::block("apps/publish.md#restrict-access-to-a-site").replace(
+        "htpasswd -cB users alice",
+        "echo alice:$(openssl passwd -apr1 for-this-test) >users",
+    );
+    follow(master, &block)?;
+    wait_for(|| {
+        let arguments = ["--no-fail", "-o/dev/null", "-w%{http_code}", URL];
+        let status = visitor.get_with(Family::Ipv4, &arguments)?;
+        verdict(status == "401", status)
+    })?;
+    visitor.get_with(Family::Ipv4, &["--user", "alice:for-this-test", URL])?;
+    let detach = "traefik.ingress.kubernetes.io/router.middlewares-";
+    master.kubectl(&["-nsite", "annotate", "ingress", "site", detach])?;
+    check_data(visitor)
 }
 
 /// Submits the form of WordPress's installer.

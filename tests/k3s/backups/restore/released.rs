@@ -69,8 +69,12 @@ fn summarize(history: &[Value]) -> Vec<Value> {
     let kept = history
         .iter()
         .filter(|entry| BACKUP_NODES.contains(&text(entry, "node")));
-    kept.map(|entry| Value::from_iter(keys.map(|key| (key, entry[key].clone()))))
-        .collect()
+    let select_keys = |entry: &Value| -> Value {
+        keys.into_iter()
+            .map(|key| (key, entry[key].clone()))
+            .collect()
+    };
+    kept.map(select_keys).collect()
 }
 
 fn check_snapshots(cluster: &Cluster, fixture: &Path) {

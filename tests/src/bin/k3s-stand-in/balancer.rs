@@ -46,9 +46,12 @@ impl Balancer {
     /// Replaces and stores the list of discovered servers.
     pub fn update_servers(&self, addresses: &Value) -> anyhow::Result<()> {
         let names: BTreeSet<String> = serde_json::from_value(addresses.clone()).unwrap_or_default();
-        let Some(file) = self.file.as_ref().filter(|_| *lock(&self.others) != names) else {
+        let Some(file) = &self.file else {
             return Ok(());
         };
+        if *lock(&self.others) == names {
+            return Ok(());
+        }
         let text = json!({ "ServerURL": self.first, "ServerAddresses": names });
         pki::write(file, &text.to_string())?;
         *lock(&self.others) = names;
@@ -57,7 +60,7 @@ impl Balancer {
 
     /// Returns the servers in order of preference: last good, configured, discovered.
     pub fn servers(&self) -> Vec<String> {
-        let mut servers = Vec::from_iter(lock(&self.last_good).clone());
+        let mut servers: Vec<_> = lock(&self.last_good).iter().cloned().collect();
         let others = lock(&self.others).clone();
         for server in [self.first.clone()].into_iter().chain(others) {
             if !servers.contains(&server) {

@@ -52,7 +52,7 @@ pub struct NodeReport {
 /// Makes the node match its assignment, as far as that is possible without waiting.
 pub fn sync(config: &Config, assignment: &Assignment) -> NodeReport {
     let mut report = NodeReport::default();
-    let wanted: BTreeSet<&str> = assignment.pods.iter().map(|it| it.uid.as_str()).collect();
+    let wanted: BTreeSet<&str> = assignment.pods.iter().map(|pod| pod.uid.as_str()).collect();
     for entry in fs::read_dir(PODS).into_iter().flatten().flatten() {
         let uid = entry.file_name().to_string_lossy().into_owned();
         if !wanted.contains(uid.as_str())
@@ -130,7 +130,7 @@ fn stop(uid: &str) -> anyhow::Result<()> {
     anyhow::ensure!(remaining.is_empty(), "its container still runs");
     for hierarchy in hierarchies() {
         let cgroup = hierarchy.join(container_cgroup(uid));
-        for directory in cgroup.ancestors().take(2).filter(|it| it.exists()) {
+        for directory in cgroup.ancestors().take(2).filter(|path| path.exists()) {
             fs::remove_dir(directory)?;
         }
     }

@@ -15,7 +15,9 @@ pub fn assignment(registry: &Registry, node: &str) -> Assignment {
     let released = released_volumes(registry, node);
     Assignment {
         pods: pods.map(|pod| pod_spec(registry, &pod)).collect(),
-        released: released.map(|it| directory(&it).to_owned()).collect(),
+        released: released
+            .map(|volume| directory(&volume).to_owned())
+            .collect(),
     }
 }
 
@@ -33,7 +35,7 @@ pub fn apply_report(registry: &mut Registry, node: &str, report: &NodeReport) {
         }
     }
     for volume in released_volumes(registry, node).collect::<Vec<_>>() {
-        if report.removed.iter().any(|it| it == directory(&volume)) {
+        if report.removed.iter().any(|path| path == directory(&volume)) {
             registry.terminate(volume, 0);
         }
     }
@@ -78,7 +80,8 @@ fn pod_spec(registry: &Registry, pod: &Value) -> PodSpec {
         let mut sources = items(&pod["spec"]["volumes"]).iter();
         let source = sources.find(|source| source["name"] == mount["name"])?;
         let claim = text(&source["persistentVolumeClaim"]["claimName"]);
-        let volume = bound_volume(registry, namespace, claim).filter(|it| admits(it, &labels))?;
+        let volume =
+            bound_volume(registry, namespace, claim).filter(|volume| admits(volume, &labels))?;
         Some(VolumeMount {
             volume: text(&volume["metadata"]["name"]).to_owned(),
             source: directory(volume).into(),

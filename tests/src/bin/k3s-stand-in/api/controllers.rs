@@ -168,7 +168,10 @@ fn select_node<'a>(registry: &Registry, pod: &Value, nodes: &'a [Value]) -> Opti
     let namespace = text(&pod["metadata"]["namespace"]);
     let volume = |name| {
         let claim = registry.get(Kind::PersistentVolumeClaim, namespace, name)?;
-        bound_volume(registry, namespace, name).filter(|_| !is_terminating(claim))
+        if is_terminating(claim) {
+            return None;
+        }
+        bound_volume(registry, namespace, name)
     };
     let volumes: Vec<&Value> = claim_names(pod).map(volume).collect::<Option<_>>()?;
     let fits = |node: &&Value| {

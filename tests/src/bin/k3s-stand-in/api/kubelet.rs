@@ -1,11 +1,12 @@
 //! The requests of the stand-in's kubelet: join, registration and heartbeats.
 
+use hepto_base::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::auth::{Identity, NODE_PREFIX};
 use super::operations::Operation;
-use super::{Api, assignments, lock, next_version, now};
+use super::{Api, assignments, lock, next_version};
 use crate::client::basic_auth;
 use crate::etcd::Etcd;
 use crate::http::{Request, Response, response, status};
@@ -74,7 +75,7 @@ impl Api {
             node.addresses = serde_json::from_value(addresses).unwrap_or_default();
             node.version = next_version(node.version);
         }
-        node.last_heartbeat = now().as_secs();
+        node.last_heartbeat = Timestamp::now();
         drop(nodes);
         let servers = self.etcd().map(Etcd::members).unwrap_or_default();
         if let Ok(report) = serde_json::from_value(body["report"].clone()) {

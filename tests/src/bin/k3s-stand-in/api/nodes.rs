@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::route::Route;
-use super::{Api, lock, next_version, now};
+use super::{Api, lock, next_version};
 use crate::etcd::Etcd;
 use crate::http::Request;
 
 /// Time without a heartbeat after which a node is no longer Ready.
-const NODE_GRACE_SECS: u64 = 10;
+const NODE_GRACE: Duration = Duration::from_secs(10);
 /// With this annotation, an administrator removes an etcd member, or lets it rejoin.
 const REMOVE_ANNOTATION: &str = "etcd.k3s.cattle.io/remove";
 
@@ -30,9 +31,8 @@ pub struct Node {
     pub registered: bool,
     /// Time of the registration, in Unix microseconds. It is also the UID.
     pub created: u64,
-    /// Time of the last heartbeat, in Unix seconds.
     #[serde(rename = "heard")]
-    pub last_heartbeat: u64,
+    pub last_heartbeat: Timestamp,
     /// Increases with every change except a heartbeat.
     pub version: u64,
     pub labels: BTreeMap<String, String>,
@@ -119,7 +119,7 @@ impl Api {
 }
 
 fn object(name: &str, node: &Node, etcd: Option<&Etcd>) -> Value {
-    let is_ready = now().as_secs().saturating_sub(node.last_heartbeat) <= NODE_GRACE_SECS;
+    let is_ready = Timestamp::now().duration_since(node.last_heartbeat) <= NODE_GRACE;
     let ready = if is_ready { "True" } else { "Unknown" };
     let mut conditions = vec![json!({ "type": "Ready", "status": ready })];
     let created = UNIX_EPOCH + Duration::from_micros(node.created);
@@ -168,7 +168,7 @@ mod tests {
     fn heartbeat_on_another_server_does_not_undo_a_patch() {
         let nodes = |version, last_heartbeat, unschedulable| {
             let node = Node {
-                last_heartbeat,
+                last_heartbeat: Timestamp(last_heartbeat),
                 version,
                 unschedulable,
                 ..Node::default()
@@ -179,7 +179,7 @@ mod tests {
         let renewed = nodes(1, 11, false);
         for (mut ours, theirs) in [(patched.clone(), renewed.clone()), (renewed, patched)] {
             merge(&mut ours, theirs);
-            assert!(ours["mars"].unschedulable && ours["mars"].last_heartbeat == 11);
+            assert!(ours["mars"].unschedulable && ours["mars"].last_heartbeat == Timestamp(11));
         }
     }
 }

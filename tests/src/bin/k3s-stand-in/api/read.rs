@@ -10,7 +10,7 @@ use super::route::Route;
 use crate::http::{Request, Response, response, status, status_object};
 
 /// Applies to a watch without `timeoutSeconds`.
-const DEFAULT_WATCH_SECS: u64 = 1800;
+const WATCH_TIMEOUT: Duration = Duration::from_mins(30);
 const EXPIRED: &str = "too old resource version";
 const UNSUPPORTED_SELECTOR: &str = "the stand-in does not support set-based selectors";
 
@@ -43,8 +43,7 @@ impl Api {
             return status(400, UNSUPPORTED_SELECTOR);
         };
         let seconds = request.parameter("timeoutSeconds").parse();
-        let mut deadline =
-            Instant::now() + Duration::from_secs(seconds.unwrap_or(DEFAULT_WATCH_SECS));
+        let mut deadline = Instant::now() + seconds.map_or(WATCH_TIMEOUT, Duration::from_secs);
         let mut version = request.parameter("resourceVersion").parse().unwrap_or(0);
         let api = self.clone();
         Response::Stream(Box::new(move || {
@@ -67,7 +66,7 @@ impl Api {
             };
             version = cache.version();
             let events = events.iter().filter(|(_, object)| selector.matches(object));
-            Some(events.map(|it| event_line(it.0, &it.1)).collect())
+            Some(events.map(|event| event_line(event.0, &event.1)).collect())
         }))
     }
 }

@@ -46,7 +46,10 @@ impl Registry {
 
     pub fn list(&self, kind: Kind) -> Vec<Value> {
         let objects = self.entries(kind).map(|(_, object)| object);
-        objects.filter(|it| !it.is_null()).cloned().collect()
+        objects
+            .filter(|object| !object.is_null())
+            .cloned()
+            .collect()
     }
 
     /// Returns a number that increases with every change to the objects of a kind.
@@ -209,7 +212,9 @@ pub fn set_protection(kind: Kind, object: &mut Value, is_protected: bool) {
     let mut finalizers = items(&object["metadata"]["finalizers"]).to_vec();
     if finalizers.contains(&finalizer) != is_protected {
         finalizers.retain(|other| *other != finalizer);
-        finalizers.extend(is_protected.then_some(finalizer));
+        if is_protected {
+            finalizers.push(finalizer);
+        }
         object["metadata"]["finalizers"] = finalizers.into();
     }
 }
