@@ -13,6 +13,7 @@ DEMO_ARGS ?=
 VM ?=
 TEST ?=
 ONLY ?=
+SUITES ?= k3s apps ingress
 
 # A command prefix with which root builds as the user who runs make: that user has the Rust toolchain, and owns target/.
 ifneq ($(shell id -u),0)
@@ -33,10 +34,16 @@ NEXTEST := $(TOOLS)/nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
 LINT_VENV := $(TOOLS)/lint-venv
 
 .PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup bench-disks bench-applications processors scale rules picture page
-.PHONY: test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag release
+.PHONY: help-all download test-real test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag release
 
-help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
+MAIN_TARGETS := demo install uninstall test check lint test-all test-real vm book dist clean help-all
+list-targets = awk -F ':.*\#\# ' -v name=$(1) '$$1 ~ "^" name "$$" && NF > 1 { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
+
+help: ## List the main targets
+	@for target in $(MAIN_TARGETS); do $(call list-targets,$$target); done
+
+help-all: ## List all targets, including the benchmarks and each test suite
+	@$(call list-targets,'[a-z0-9-]+')
 
 demo: build-node ## Three homes on this machine, joined by real nodes (uses sudo); DEMO_ARGS="--k3s download --break"
 	@scripts/as-root.sh target/debug/hepto-node demo $(DEMO_ARGS)
@@ -64,6 +71,7 @@ $(NEXTEST): | toolchain
 	@scripts/install-nextest.sh $(NEXTEST_VERSION) $(TOOLS)/nextest-$(NEXTEST_VERSION)
 
 test-scripts: toolchain ## Test the setup, install, download and release scripts, with stubs (uses sudo; seconds)
+	@scripts/toolchain.sh skopeo:skopeo >/dev/null
 	scripts/as-root.sh python3 -B -m unittest discover --start-directory tests/scripts
 
 sim: toolchain ## Simulate clusters from random seeds until one fails; TIME=10m limits the time after 2 minutes for volumes, SEED=… repeats a seed
@@ -75,20 +83,29 @@ fuzz: toolchain ## Fuzz every decoder with libFuzzer; TIME=10m is the total, TAR
 	@scripts/toolchain.sh c++:g++ >/dev/null
 	@scripts/fuzz.py "$(TIME)" "$(TARGET)"
 
-test-k3s: toolchain ## Test real pods on a real k3s: HEPTO_K3S=/usr/local/bin/k3s make test-k3s (root)
-	@scripts/cluster.sh k3s
+# See docs/development/cluster-tests.md.
+download: ## Download k3s, images, charts and operators for the suites with a real k3s; ONLY=name selects some
+	@scripts/toolchain.sh skopeo:skopeo go:golang-go >/dev/null
+	@python3 -B scripts/prerequisites.py download $(ONLY)
 
-test-k3s-release: ## Download and verify a k3s release, then run test-k3s; HEPTO_K3S_VERSION=… selects it (root, systemd, cgroup v2)
-	@[ -d /run/systemd/system ] && [ -e /sys/fs/cgroup/cgroup.controllers ] || { echo "test-k3s-release needs systemd and cgroup v2; on other hosts, use: HEPTO_K3S=/path/to/k3s make test-k3s" >&2; exit 1; }
-	@scripts/toolchain.sh curl:curl >/dev/null
-	@scripts/download-k3s.sh target/k3s-release
-	HEPTO_K3S="$(CURDIR)/target/k3s-release/k3s" HEPTO_K3S_IMAGES="$(CURDIR)/target/k3s-release/images" $(MAKE) test-k3s
+USE_STATIC = $(if $(HEPTO_NODE)$(filter release-build,$(EXCLUDE)),,yes)
 
-test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus (root); see CONTRIBUTING.md
+test-real: ## Download a real k3s and its add-ons, and run all suites that use them (root; hours)
+	@[ "$$(id -u)" = 0 ] || { echo "it builds network namespaces and needs root; try: sudo -E make test-real" >&2; exit 1; }
+	@$(MAKE) --no-print-directory download $(if $(USE_STATIC),static) ONLY=
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(SUITES:%=test-%) $(if $(USE_STATIC),HEPTO_NODE=target/hepto-node)
+
+test-k3s-release: ## The same as make test-real SUITES=k3s
+	@$(MAKE) --no-print-directory test-real SUITES=k3s
+
+test-k3s: toolchain ## Test nodes, masters, backups and applications on a real k3s (root); ONLY=name selects tests
+	@scripts/cluster.sh k3s $(ONLY)
+
+test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus (root)
 	@scripts/cluster.sh apps
 
-test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); needs HEPTO_K3S, HEPTO_K3S_IMAGES and HEPTO_CHARTS
-	@scripts/cluster.sh ingress
+test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); ONLY=name selects tests
+	@scripts/cluster.sh ingress $(ONLY)
 
 soak: toolchain ## Gitea under random, overlapping faults (root); SEED=1 TIME=2h MASTERS=3 select a run; see tests/cluster/soak
 	@scripts/cluster.sh soak
@@ -96,14 +113,12 @@ soak: toolchain ## Gitea under random, overlapping faults (root); SEED=1 TIME=2h
 test-notify: toolchain ## Test notifications against real SMTP, Matrix and ntfy servers (root)
 	@scripts/test-notify.sh
 
-# The volume tests are filtered out for a release that has no volumes.
+# A test fails if the release lacks its feature. tests/released/README.md lists what to exclude for each.
 test-released: toolchain ## Test an earlier release and this build in one mesh: HEPTO_RELEASED=/path/to/hepto-node make test-released (root)
 	@[ -f "$(HEPTO_RELEASED)" ] && [ -x "$(HEPTO_RELEASED)" ] || { echo "HEPTO_RELEASED is not an executable; try: HEPTO_RELEASED=/path/to/hepto-node make test-released" >&2; exit 1; }
 	@[ "$$(id -u)" = 0 ] || { echo "it builds network namespaces and needs root; try: sudo -E make test-released" >&2; exit 1; }
 	$(CARGO) build --workspace --bins --test mixed --locked
-	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture \
-		$$("$$(realpath "$(HEPTO_RELEASED)")" volume --help >/dev/null 2>&1 || echo --skip volumes::) \
-		$$("$$(realpath "$(HEPTO_RELEASED)")" admin --help >/dev/null 2>&1 || echo --skip remote::)
+	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture $(EXCLUDE:%=--skip %::)
 
 build: build-node ## The debug build of all binaries
 	$(CARGO) build --workspace --locked --bins --examples
@@ -236,10 +251,10 @@ bench-backup: static ## Benchmark volume backups against restic (root; 20 GB of 
 	$(CARGO) build --workspace --bins --test k3s --locked
 	python3 bench/backup/failover.py target/hepto-node
 
-bench-disks: toolchain $(if $(HEPTO_NODE),,static) ## Benchmark Gitea's backups and failover on rotating disks (root; 40 GB of disk); needs HEPTO_K3S and HEPTO_K3S_IMAGES
+bench-disks: toolchain $(if $(HEPTO_NODE),,static) ## Benchmark Gitea's backups and failover on rotating disks (root; 40 GB of disk)
 	@HEPTO_NODE="$${HEPTO_NODE:-target/hepto-node}" scripts/cluster.sh disks
 
-bench-applications: toolchain $(if $(HEPTO_NODE),,static) ## Benchmark the loss of a home with many applications (root); needs HEPTO_K3S and HEPTO_K3S_IMAGES
+bench-applications: toolchain $(if $(HEPTO_NODE),,static) ## Benchmark the loss of a home with many applications (root)
 	@HEPTO_NODE="$${HEPTO_NODE:-target/hepto-node}" scripts/cluster.sh applications
 
 processors: toolchain ## Measure the cost per packet on old PCs and ARM, against a native build

@@ -9,7 +9,7 @@ table=$(mktemp)
 trap 'rm -f "$table"' EXIT
 
 cargo build --workspace --bins --test scale --locked
-HEPTO_NODE=$PWD/target/hepto-node HEPTO_SCALE_TABLE=$table \
+HEPTO_NODE=$PWD/target/hepto-node HEPTO_OUTPUT=$table \
     cargo test --workspace --locked --test scale -- --test-threads=1 --nocapture
 {
     echo "# Scaling"

@@ -12,7 +12,7 @@ if ! command -v ntfy >/dev/null; then
     conda=$(command -v micromamba || command -v conda) || { echo "ntfy is missing; install it, or micromamba" >&2; exit 1; }
     "$conda" create --quiet --yes --prefix "$servers/ntfy" --override-channels --channel conda-forge --no-deps ntfy=2.21
 fi
-export HEPTO_UPTIME_KUMA=$servers/kuma/node_modules/uptime-kuma
+kuma=$servers/kuma/node_modules/uptime-kuma
 if [ ! -e "$servers/kuma/installed" ]; then
     scripts/toolchain.sh npm:npm c++:g++ >/dev/null
     npm install --prefix "$servers/kuma" --ignore-scripts --no-audit --no-fund --loglevel=error uptime-kuma@2.0.0-dev.0
@@ -20,7 +20,7 @@ if [ ! -e "$servers/kuma/installed" ]; then
     npm_config_build_from_source=true npm_config_nodedir=$(dirname "$(dirname "$(realpath "$(command -v node)")")") \
         CFLAGS=-O0 CXXFLAGS=-O0 npm rebuild --prefix "$servers/kuma" @louislam/sqlite3
     # The package has some of its migrations in the wrong directory.
-    cp "$HEPTO_UPTIME_KUMA"/db/patch-*.sql "$HEPTO_UPTIME_KUMA/db/old_migrations/"
+    cp "$kuma"/db/patch-*.sql "$kuma/db/old_migrations/"
     touch "$servers/kuma/installed"
 fi
 cargo test --workspace --locked --test notify -- "$@"

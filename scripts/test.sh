@@ -18,9 +18,10 @@ as_builder=("${@:4}")
 # The exit code of cargo-nextest if the filter matches nothing.
 NO_TESTS_RUN=4
 
-has_ipvlan() {
-    unshare --net sh -c 'ip link add name veth0 type veth peer name veth1 && ip link add link veth0 name probe type ipvlan' 2>/dev/null
-}
+# The fingerprints of the test programs at the last `make test` that passed.
+PASSED=target/passed-tests
+# Ignored tests, by the kernel feature that they need.
+declare -A KERNEL_TESTS=([ipvlan]='test(/^ipvlan::/)' [fq_codel]='test(/^bandwidth::fq_codel_/)')
 
 is_in_program_name() {
     jq --exit-status --arg word "$1" '."rust-binaries" | keys | any(contains($word))' "$build/binaries.json" >/dev/null
@@ -39,28 +40,65 @@ run() {
         --test-threads "${NEXTEST_TEST_THREADS:-$((5 * $(nproc)))}" --filterset "($1) & (${selection:-all()})" "${@:2}"
 }
 
-# These tests are ignored, because they fail on a kernel without the driver.
-run_ipvlan_tests() {
-    if has_ipvlan; then
-        run 'binary(network) & test(/^ipvlan::/)' --run-ignored only --no-tests pass
-    else
-        echo "test: skipped the ipvlan tests, because this kernel has no ipvlan; make vm runs them" >&2
+run_kernel_tests() {
+    local feature
+    for feature in "${!KERNEL_TESTS[@]}"; do
+        if [[ " ${EXCLUDE:-} " == *" $feature "* ]]; then
+            echo "test: excluded: $feature" >&2
+        elif ! run "binary(network) & ${KERNEL_TESTS[$feature]}" --run-ignored only --no-tests "$(if_no_tests)"; then
+            echo "test: if this kernel has no $feature, add it to EXCLUDE: EXCLUDE='${!KERNEL_TESTS[*]}'" >&2
+            return 1
+        fi
+    done
+}
+
+# ONLY may select no test of a kernel feature.
+if_no_tests() {
+    if [ ${#only[@]} = 0 ]; then echo fail; else echo pass; fi
+}
+
+# Prints what a test program may depend on besides itself: this boot, the settings, and every file that is not Rust.
+shared_inputs() {
+    cat /proc/sys/kernel/random/boot_id
+    env | sed -nE '/^(HEPTO|INSTA|NEXTEST|PROPTEST)_/p'
+    find . \( -name target -o -name .git -o -name __pycache__ \) -prune -o -type f ! -name '*.rs' -printf '%p %s %T@\n'
+}
+
+# Prints the ID and a fingerprint of each test program, except those that run the binary or read the sources.
+fingerprints() {
+    local inputs id path
+    inputs=$(shared_inputs | sort | sha256sum | cut -d ' ' -f 1)
+    jq --raw-output '."rust-binaries"[] | "\(."binary-id") \(."binary-path")"' "$build/binaries.json" | while read -r id path; do
+        [[ $id == hepto-node::* || $id == *::catalog ]] || echo "$id $inputs $(stat --format '%n %s %.Y' "$path")"
+    done
+}
+
+# Omits the test programs that have passed and have not changed since, unless ONLY or FORCE is set.
+run_quick() {
+    local id unchanged=() filter='all()'
+    fingerprints >"$build/fingerprints" || return
+    if [ -z "${only[*]}${FORCE:-}" ] && [ -f $PASSED ]; then
+        mapfile -t unchanged < <(grep -xFf $PASSED "$build/fingerprints" | cut -d ' ' -f 1)
     fi
+    for id in "${unchanged[@]}"; do filter+=" & not binary_id(=$id)"; done
+    run "$filter" --profile quick || return
+    [ ${#unchanged[@]} = 0 ] || echo "test: ${#unchanged[@]} test programs are unchanged since they passed; FORCE=1 runs them again" >&2
+    [ ${#only[@]} != 0 ] || "${as_builder[@]}" tee $PASSED <"$build/fingerprints" >/dev/null
 }
 
 run_tier() {
     case $tier in
-    quick) HEPTO_SIM_SEED=${HEPTO_SIM_SEED:-0} run 'all()' --profile quick ;;
+    quick) HEPTO_SIM_SEED=${HEPTO_SIM_SEED:-0} run_quick ;;
     unprivileged) HEPTO_SIM_SEED=${HEPTO_SIM_SEED:-0} run 'all()' --profile unprivileged ;;
-    rest) run_ipvlan_tests && run 'not default() | binary(sim) | test(/(^|::)(sim|simulation)::/)' --profile quick --ignore-default-filter ;;
-    all) run_ipvlan_tests && run 'all()' ;;
+    rest) run_kernel_tests && run 'not default() | binary(sim) | test(/(^|::)(sim|simulation)::/)' --profile quick --ignore-default-filter ;;
+    all) run_kernel_tests && run 'all()' ;;
     slow) run 'binary(tunnel) | binary(e2e) | binary(k3s)' --profile slow --run-ignored only ;;
     *) echo "test: there is no tier $tier" >&2 && return 2 ;;
     esac
 }
 
 # The tests run binaries of other packages, such as the k3s stand-in, which cargo-nextest does not build.
-"${as_builder[@]}" cargo build --workspace --locked --bins --tests
+"${as_builder[@]}" cargo build --workspace --locked --bin hepto-node --bin k3s-stand-in --bin linux-4-18 --tests
 build=$(mktemp -d)
 trap 'rm -rf "$build"' EXIT
 "${as_builder[@]}" "$nextest" nextest list --workspace --locked --list-type binaries-only --message-format json >"$build/binaries.json"
@@ -75,5 +113,8 @@ status=0
 run_tier || status=$?
 if [ $status = $NO_TESTS_RUN ]; then
     echo "test: ONLY='${only[*]}' matches no test of this tier; check the name, and the tiers in CONTRIBUTING.md" >&2
+elif [ $status != 0 ]; then
+    # A program that has passed before may have failed now.
+    rm -f $PASSED
 fi
 exit $status

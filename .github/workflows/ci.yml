@@ -21,7 +21,7 @@ jobs:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" EXCLUDE= .ci/run
 
   dependencies:
     runs-on: ubuntu-24.04

@@ -44,12 +44,23 @@ jobs:
           name: fuzz-failures
           path: target/fuzz/failures
 
-  # The runner is a virtual machine with systemd and cgroup v2; the make target checks both.
+  # make test-real, in parts because of the time limit of a job. The first part has the tests that the next three do not select.
   k3s:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - 'SUITES=k3s EXCLUDE="backups:: applications:: control_plane:: cluster_life"'
+          - 'SUITES=k3s ONLY=backups::'
+          - 'SUITES=k3s ONLY=applications::'
+          - 'SUITES=k3s ONLY="control_plane:: cluster_life"'
+          - 'SUITES="apps ingress"'
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" make test-k3s-release
+          # An earlier commit is built for the mixed-version scenario.
+          fetch-depth: 0
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" make test-real ${{ matrix.part }}

@@ -8,9 +8,13 @@ venv=target/ansible
 "$venv/bin/ansible" --version | sed -n 1p
 export PATH="$PWD/$venv/bin:$PATH"
 set -- python3 -m unittest discover --start-directory tests/ansible "$@"
-if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && /usr/bin/python3 -c 'import apt' 2>/dev/null; then
-    # A first process named as a shell: Ansible takes any other for the machine's init.
-    export HEPTO_VIEW=1
-    exec unshare --mount --propagation private --mount-proc --net --pid --fork sh -c 'ip link set lo up; "$@"; exit $?' sh "$@"
+case " ${EXCLUDE:-} " in
+*" root "*) exec "$@" --pattern test_collection.py ;;
+esac
+if [ "$(id -u)" != 0 ] || ! /usr/bin/python3 -c 'import apt' 2>/dev/null; then
+    echo "ansible: the tests of nodes and packages need root and Debian's python3-apt; to omit them, set EXCLUDE=root" >&2
+    exit 1
 fi
-exec "$@"
+# A first process named as a shell: Ansible takes any other for the machine's init.
+export HEPTO_ISOLATED=1
+exec unshare --mount --propagation private --mount-proc --net --pid --fork sh -c 'ip link set lo up; "$@"; exit $?' sh "$@"

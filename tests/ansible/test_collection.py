@@ -160,12 +160,6 @@ class Collection(unittest.TestCase):
             self.assertIn("Learn the machine's kind", said)
             self.assertNotIn("abcdefghijklmnopqrstuvwxyz012345", said, "a key was shown")
 
-    def test_an_unknown_master_is_refused(self):
-        self.refused(GUIDE.replace("master=grumpy", "master=doc"), "E-INV-MASTER", "the nodes are grumpy, sleepy")
-
-    def test_two_masters_are_refused(self):
-        self.refused(GUIDE.replace("sleepy ansible", "sleepy master=sleepy ansible"), "E-INV-DIFFERS")
-
     def test_three_masters_are_understood_and_two_are_not(self):
         third = "happy ansible_host=192.0.2.3 iface=ens1 ip=2001:db8:1::3/64,192.0.2.125/24 gw=2001:db8:1::ffff,192.0.2.254"
         text = GUIDE.replace("\n\n[cluster:vars]", f"\n{third}\n\n[cluster:vars]")

@@ -47,7 +47,11 @@ def command(*words):
     return subprocess.run(list(map(str, words)), check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-@unittest.skipUnless(os.environ.get("HEPTO_VIEW"), "needs root, and namespaces by run.sh")
+def setUpModule() -> None:
+    if not os.environ.get("HEPTO_ISOLATED"):
+        raise RuntimeError("these tests change the machine unless run.sh isolates them; run: make ansible")
+
+
 class Nodes(unittest.TestCase):
     """A machine with two interfaces on one cable, on which nothing of ours is installed."""
 

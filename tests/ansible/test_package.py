@@ -57,7 +57,11 @@ def mount(*arguments):
     subprocess.run(["mount", *map(str, arguments)], check=True)
 
 
-@unittest.skipUnless(os.environ.get("HEPTO_VIEW"), "needs root, apt and dpkg, and namespaces by run.sh")
+def setUpModule() -> None:
+    if not os.environ.get("HEPTO_ISOLATED"):
+        raise RuntimeError("these tests change the machine unless run.sh isolates them; run: make ansible")
+
+
 class Package(unittest.TestCase):
     """A machine on which nothing of ours is installed, with a package at hand."""
 

@@ -9,6 +9,8 @@ import urllib.request
 from contextlib import closing
 from pathlib import Path
 
+# scripts/test-notify.sh installs it.
+PACKAGE = Path(__file__).resolve().parents[2] / "target/notify/kuma/node_modules/uptime-kuma"
 HOST = "192.168.77.254"
 PORT = 3001
 TOKEN = "Zx4pushtoken"
@@ -33,7 +35,7 @@ def serve() -> None:
     DATA.mkdir()
     (DATA / "db-config.json").write_text('{"type": "sqlite"}')
     environment = {**os.environ, "DATA_DIR": f"{DATA}/", "UPTIME_KUMA_HOST": HOST, "UPTIME_KUMA_PORT": str(PORT)}
-    server = subprocess.Popen(["node", "server/server.js"], cwd=os.environ["HEPTO_UPTIME_KUMA"], env=environment)
+    server = subprocess.Popen(["node", "server/server.js"], cwd=PACKAGE, env=environment)
     while not is_serving():
         if server.poll() is not None:
             sys.exit("Uptime Kuma has exited")

@@ -247,7 +247,7 @@ class ScheduleTest(unittest.TestCase):
     def test_invalid_variable_is_named(self) -> None:
         for name, value in {"SEED": "x", "TIME": "10", "MASTERS": "2", "FAILOVER": "on", "FAULTS": "move:moon"}.items():
             with self.assertRaisesRegex(ValueError, name):
-                settings.Settings({"SEED": "1", "HEPTO_SOAK_OUTPUT": "/output", name: value})
+                settings.Settings({"SEED": "1", "HEPTO_OUTPUT": "/output", name: value})
 
 
 class AlertsTest(unittest.TestCase):

@@ -1,6 +1,6 @@
 #!/bin/bash
 # `make vm`: boots Debian in virtual machines and runs there what the host's kernel or init may lack.
-# VM="bookworm bullseye" and TEST="unit deb" choose, HEPTO_K3S names a k3s for the test that needs one; README.md beside this says how it works and how to add a test.
+# VM="bookworm bullseye" and TEST="unit deb" choose, and EXCLUDE="k3s" omits tests; README.md beside this says how it works and how to add a test.
 set -eu -o pipefail
 cd "$(dirname "$0")/../.."
 
@@ -58,13 +58,7 @@ gather() {
     done
     jq -r 'select(.profile.test and .executable) | [.target.name, .executable] | @tsv' "$place/built.json" |
         while read -r name program; do $strip -o "$share/programs/tests/$name" "$program"; done
-    if [ -n "${HEPTO_K3S:-}" ]; then
-        mkdir "$share/k3s"
-        cp "$HEPTO_K3S" "$share/k3s/k3s"
-        cp -r "${HEPTO_K3S_IMAGES:?names no folder of the images of this k3s}" "$share/k3s/images"
-        scripts/cluster.sh images
-        cp target/cluster/images.tar "$share/k3s/own.tar"
-    fi
+    [ ! -d $place/k3s ] || cp -r $place/k3s "$share/"
     # The package of this very program.
     if [[ -z ${TEST:-} || " $TEST " == *" deb "* ]]; then
         ARCH=$1 PROGRAM=$share/programs/hepto-node ONLY=deb OUT=$share/packages scripts/dist.sh >/dev/null
@@ -84,7 +78,7 @@ tests_of() {
         limit=$(sed -n 's/^# limit: //p' "$file")
         [[ " ${on:-bookworm bullseye} " == *" $1 "* ]] || continue
         [[ -z ${TEST:-} || " $TEST " == *" $name "* ]] || continue
-        [ "$name" != k3s ] || [ -n "${HEPTO_K3S:-}" ] || { say "k3s is left out: HEPTO_K3S names no k3s"; continue; }
+        [[ " ${EXCLUDE:-} " != *" $name "* ]] || continue
         echo "${limit:-900} $name"
     done | sort -n | cut -d' ' -f2
 }
@@ -106,7 +100,6 @@ has_peer() { grep -qx x86-peer "$place/share/list"; }
 boot() {
     local vm=$1 told=$place/$1.told said
     tests_of "$vm" >"$place/share/list"
-    [ -s "$place/share/list" ] || { say "$vm: no such test"; return; }
     if has_peer; then
         cargo build --workspace --bins --test e2e --locked
         rm -rf "$place/peer" "$place/share/peer.key"
@@ -132,7 +125,7 @@ boot() {
 start() {
     local vm=$1 image append=${HEPTO_VM_APPEND:-} memory=2048 machine console=ttyS0 second="-serial chardev:told"
     # Its disks of nodes are in memory.
-    [ -z "${HEPTO_K3S:-}" ] || memory=8192
+    ! grep -qx k3s "$place/share/list" || memory=8192
     image=$place/$(image_of "$vm")
     [ "$vm" != noipv6 ] || append="ipv6.disable=1 $append"
     [ "$vm" != hybrid ] || append="systemd.unified_cgroup_hierarchy=0 $append"
@@ -182,12 +175,23 @@ row() { printf '%-9s  %-24s  %-7s  %-16s  %-11s  %7s\n' "$@" >>"$place/table"; }
 [ "$(id -u)" = 0 ] || fail "make vm needs root: it builds disk images of Debian; try: sudo -E make vm"
 [ "$(uname -m)" = x86_64 ] || fail "it builds its VMs on an amd64 machine alone"
 mkdir -p $place
+selected=$(for vm in $vms; do tests_of "$vm"; done)
+[ -n "$selected" ] || fail "no test is selected; check VM, TEST and EXCLUDE"
+for name in ${TEST:-}; do
+    grep -qxF "$name" <<<"$selected" || fail "the test $name runs on none of: $vms"
+done
+rm -rf $place/k3s
+if grep -qx k3s <<<"$selected"; then
+    mkdir $place/k3s
+    scripts/cluster.sh images $place/k3s || fail "the test k3s cannot run; to omit it, set EXCLUDE=k3s"
+fi
 install_tools
 built=
 failed=0
 rm -f $place/table
 row VM kernel systemd test result seconds
 for vm in $vms; do
+    [ -n "$(tests_of "$vm")" ] || { say "$vm has none of the selected tests"; continue; }
     machine=$(machine_of "$vm")
     if [ "$built" != "$machine" ]; then
         build_programs "$machine"
@@ -200,4 +204,5 @@ for vm in $vms; do
     report "$vm"
 done
 cat $place/table
+[ -z "${EXCLUDE:-}" ] || say "excluded: $EXCLUDE"
 exit $failed

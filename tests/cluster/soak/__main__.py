@@ -29,12 +29,6 @@ def plan(settings: Settings) -> None:
     print(f"SEED={settings.seed} MASTERS={settings.masters}; the first episodes:")
     for episode in islice(settings.episodes or schedule.episodes(settings.seed, bool(settings.released)), 10):
         print("  " + "+".join(map(str, episode)))
-    if not settings.released:
-        print("HEPTO_RELEASED is not set: skipping the upgrade")
-    if not settings.flux:
-        print("HEPTO_FLUX is not set: deploying Gitea without Flux")
-    if not settings.cloudnative_pg:
-        print("HEPTO_CNPG is not set: skipping replicated PostgreSQL")
 
 
 def enter_lab() -> Lab:

@@ -28,4 +28,4 @@ class Settings:
         self.cloudnative_pg = environment.get("HEPTO_CNPG")
         if self.cloudnative_pg and self.masters == 1:
             raise ValueError("replicated PostgreSQL needs three masters; set MASTERS=3, or unset HEPTO_CNPG")
-        self.output = Path(read("HEPTO_SOAK_OUTPUT", "", "/.+", "an absolute path"))
+        self.output = Path(read("HEPTO_OUTPUT", "", "/.+", "an absolute path"))

@@ -7,5 +7,5 @@
 modprobe br_netfilter
 run_tests lab
 run_tests network ipvlan:: --include-ignored
-run_tests network bandwidth::
+run_tests network bandwidth:: --include-ignored
 run_tests e2e mesh:: --test-threads=1
