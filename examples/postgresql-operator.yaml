@@ -1,4 +1,4 @@
-# A patch for the Deployment of the CloudNativePG operator, for docs/guide/postgresql.md. With two
+# A patch for the Deployment of the CloudNativePG operator, for docs/apps/postgresql.md. With two
 # replicas in different homes, the operator survives any home. Its credentials control the cluster, so it
 # stays on the masters.
 spec:

@@ -1,4 +1,4 @@
-# PostgreSQL in three homes, for docs/guide/postgresql.md. It needs the CloudNativePG operator.
+# PostgreSQL in three homes, for docs/apps/postgresql.md. It needs the CloudNativePG operator.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -151,7 +151,7 @@ spec:
       securityContext: {runAsUser: 999, runAsGroup: 999}
       containers:
         - name: postgresql
-          image: postgres:17
+          image: postgres:17.11
           env:
             # PostgreSQL must own its directory, and the volume's root belongs to root.
             - {name: PGDATA, value: /var/lib/postgresql/data/pgdata}

@@ -1,4 +1,4 @@
-# WordPress with MariaDB, for the tutorial in docs/guide/first-website.md. It contains no host name
+# WordPress with MariaDB, for the tutorial in docs/start/first-website.md. It contains no host name
 # and no secret, so it can be applied unchanged. The tutorial adds the Ingress.
 apiVersion: v1
 kind: Namespace
@@ -57,7 +57,7 @@ spec:
         # Whoever completes WordPress's installer owns the site, and a new certificate makes its
         # name public. This generates a password for the installer, and logs it.
         - name: installer-password
-          image: wordpress:7-apache
+          image: wordpress:7.1.4-apache
           command: [php, -r]
           args:
             - |
@@ -67,7 +67,7 @@ spec:
           volumeMounts: [{name: installer, mountPath: /installer}]
       containers:
         - name: wordpress
-          image: wordpress:7-apache
+          image: wordpress:7.1.4-apache
           env:
             - {name: WORDPRESS_DB_HOST, value: 127.0.0.1}
             - {name: WORDPRESS_DB_NAME, value: wordpress}
@@ -92,7 +92,7 @@ spec:
             # subPath keeps the files of the image, which load PHP's extensions.
             - {name: php, mountPath: /usr/local/etc/php/conf.d/uploads.ini, subPath: uploads.ini}
         - name: mariadb
-          image: mariadb:11.8
+          image: mariadb:11.8.9
           # Only this pod can connect, so the database password is not a secret.
           args: [--bind-address=127.0.0.1]
           env:

@@ -1,18 +1,20 @@
-//! The volume guide's commands for the offline copy: the pull, and the rebuild on a new machine.
+//! The guides' commands for the offline copy, and for a takeover.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Result, ensure};
 use hepto_lab::LAN;
-use hepto_tests::{Laptop, Machine, Node, Outcome};
+use hepto_tests::{Home, Laptop, Machine, Node, Outcome, guide};
 
 use crate::check::eventually;
 use crate::cluster::{Cluster, install_images};
 use crate::node::{data_dir, operator_key};
-use crate::replication::guide::PAGE;
 use crate::terminal::{self, Transcript};
 
+/// The directory of the copies in the guide.
+const EXAMPLE_DIRECTORY: &str = "/media/usb/acides";
 const LAPTOP_HOME: u8 = 9;
 const NEW_HOME: u8 = 8;
 /// In the laptop's home directory.
@@ -26,26 +28,22 @@ pub fn enroll(cluster: &Cluster, master: &Node) -> Laptop {
     laptop
 }
 
-/// Returns the guide's command that contains `marker`.
-fn command(marker: &str, copies: &Path) -> String {
-    let blocks = PAGE.split("```").skip(1).step_by(2);
-    let line = blocks
-        .flat_map(str::lines)
-        .find(|line| line.starts_with("hepto-node") && line.contains(marker));
-    line.expect("the guide has the command")
-        .replace("/media/usb/acides", &copies.to_string_lossy())
-}
-
 pub fn pull(laptop: &Laptop) -> Outcome {
-    run(laptop, "volume pull")
+    let section = "backups/offline-copy.md#pull-from-another-computer";
+    run(laptop, &guide::command(section, "volume pull"))
 }
 
 pub fn verify(laptop: &Laptop) -> Outcome {
-    run(laptop, "volume verify")
+    run(
+        laptop,
+        &guide::block("backups/offline-copy.md#verify-the-copy"),
+    )
 }
 
-fn run(laptop: &Laptop, marker: &str) -> Outcome {
-    let script = command(marker, Path::new(COPIES)).replace("acides.yaml", "access/*.yaml");
+fn run(laptop: &Laptop, command: &str) -> Outcome {
+    let script = command
+        .replace(EXAMPLE_DIRECTORY, COPIES)
+        .replace("acides.yaml", "access/*.yaml");
     let outcome = Outcome::in_space(
         laptop.space(),
         laptop
@@ -65,31 +63,60 @@ pub fn rebuild(
     laptop: &Laptop,
     provide: fn(&Node) -> Result<()>,
 ) -> Result<Transcript> {
+    let command = guide::block("backups/offline-copy.md#recover-from-the-copy");
+    let command = command.replace(
+        EXAMPLE_DIRECTORY,
+        &laptop.directory.join(COPIES).to_string_lossy(),
+    );
+    replace_all_nodes(cluster, name, &command, provide)
+}
+
+/// Like [`rebuild`], with any `master takeover` command.
+pub fn replace_all_nodes(
+    cluster: &mut Cluster,
+    name: &str,
+    command: &str,
+    provide: fn(&Node) -> Result<()>,
+) -> Result<Transcript> {
     // Their network namespaces still have their addresses.
     for node in &cluster.nodes {
         cluster.disconnect(node);
     }
     cluster.nodes.clear();
-    take_over(cluster, name, &laptop.directory.join(COPIES), provide)
+    let home = cluster.lab.home(NEW_HOME);
+    run_takeover(cluster, name, home, command, provide)
 }
 
-/// Adds the master `name` on a new machine, from pulled copies or a snapshot file.
+/// Adds the master `name` on a new machine, from a snapshot file.
 pub fn take_over(
     cluster: &mut Cluster,
     name: &str,
     from: &Path,
     provide: fn(&Node) -> Result<()>,
 ) -> Result<Transcript> {
+    let command = guide::block("recover/lost-node.md#on-a-new-machine");
+    let command = command.replace("grumpy.age", &from.to_string_lossy());
+    let home = cluster.lab.home(NEW_HOME);
+    run_takeover(cluster, name, home, &command, provide)
+}
+
+/// Runs a `master takeover` command in `home`, and adds the master `name` that it starts.
+pub fn run_takeover(
+    cluster: &mut Cluster,
+    name: &str,
+    home: Arc<Home>,
+    command: &str,
+    provide: fn(&Node) -> Result<()>,
+) -> Result<Transcript> {
     let lab = &cluster.lab;
     lab.serve_dns_roots();
-    let machine = Machine::new(lab, "new", lab.home(NEW_HOME));
+    let machine = Machine::new(lab, "new", home);
     machine.run(&format!(
         "ip route replace default via 192.168.77.254 dev {LAN}"
     ));
     cluster.nodes.insert(0, machine.node(name));
     let master = cluster.master();
-    let script =
-        command("takeover", from).replace("operator.key", &operator_key().to_string_lossy());
+    let script = command.replace("operator.key", &operator_key().to_string_lossy());
     let script = format!("{script} --yes --out new/etc --storage new/srv");
     thread::scope(|scope| {
         let provider = scope.spawn(|| {

@@ -32,7 +32,12 @@ pub fn install(cluster: &Cluster, images: &Images) -> Result<String, String> {
     );
     pods::apply(master, &items)?;
     // The API serves a new kind only a moment after its CRD is created.
-    let manifest = images.fill(include_str!("metallb.yaml"));
+    let pool = include_str!("../../../examples/metallb-pool.yaml")
+        .replace("192.168.1.", "192.168.77.")
+        .replace("2001:db8:1:", "2001:db8:77:")
+        .replace("grumpy", "mars")
+        .replace("sleepy", "venus");
+    let manifest = format!("{}---\n{pool}", images.fill(include_str!("metallb.yaml")));
     wait_for(|| apply_manifest(master, "metallb.yaml", &manifest))?;
     wait_for_available(cluster, NAMESPACE, "deployment/controller")?;
     wait_for_available(cluster, NAMESPACE, "daemonset/speaker")

@@ -59,19 +59,3 @@ spec:
       volumes:
         - name: memberlist
           secret: {secretName: memberlist}
----
-apiVersion: metallb.io/v1beta1
-kind: IPAddressPool
-metadata: {name: grumpy, namespace: metallb-system}
-spec:
-  addresses: ["192.168.77.200-192.168.77.209", "2001:db8:77::200-2001:db8:77::209"]
----
-apiVersion: metallb.io/v1beta1
-kind: L2Advertisement
-metadata: {name: grumpy, namespace: metallb-system}
-spec:
-  ipAddressPools: [grumpy]
-  interfaces: [uplink]
-  nodeSelectors:
-    - matchLabels: {kubernetes.io/hostname: mars}
-    - matchLabels: {kubernetes.io/hostname: venus}

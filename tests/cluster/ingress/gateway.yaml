@@ -5,15 +5,6 @@ spec:
   selector: {app: site}
   ports: [{port: 80, targetPort: 8080}]
 ---
-apiVersion: gateway.networking.k8s.io/v1
-kind: HTTPRoute
-metadata: {name: site}
-spec:
-  parentRefs: [{name: hepto-traefik, namespace: hepto-ingress}]
-  hostnames: [www.example.org]
-  rules:
-    - backendRefs: [{name: site, port: 80}]
----
 # As cert-manager's documentation has it: a Gateway of one's own, with a listener for the host.
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway

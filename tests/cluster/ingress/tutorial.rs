@@ -88,6 +88,13 @@ fn check_one_machine(master: &Node, visitor: &Visitor, report: &mut Report) {
     report.check("PHP accepts a 20 MB upload", || {
         wordpress::upload(master, visitor)
     });
+    report.check("the database is dumped and loaded again", || {
+        wordpress::dump_and_load(master)?;
+        wordpress::check_data(visitor)
+    });
+    report.check("a middleware requires a password", || {
+        wordpress::check_password(master, visitor)
+    });
     report.check("one machine restores a deleted file", || {
         exec(master, &format!("rm {}", wordpress::FILE))?;
         master.volume("restore site --yes")?;

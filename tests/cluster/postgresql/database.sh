@@ -125,7 +125,7 @@ asynchronous() {
 }
 
 one_home() {
-    eval "$(grep -F 'patch cluster db' "$here/../../../docs/guide/postgresql.md")"
+    eval "$(grep -F 'patch cluster db' "$here/../../../docs/apps/postgresql.md")"
 }
 
 "$@"

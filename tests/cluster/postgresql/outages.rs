@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use hepto_tests::Filter;
+use hepto_tests::{Filter, guide};
 
 use super::database::{Database, longest_gap, now};
 use crate::check::{eventually, seconds, seconds_since};
@@ -157,9 +157,10 @@ pub fn lost_replica(database: &mut Database<'_>) -> Result<String> {
     let prompt = database.under_writes(|| {
         let _outage = offline(database, &node);
         database.wait_for_commit(now())?;
+        let failover = guide::command("apps/postgresql.md#a-home-is-lost", "volume failover");
         let prompt = eventually(|| {
             database
-                .try_run("volume failover database")?
+                .try_run(failover.trim_start_matches("hepto-node "))?
                 .require(0, &["Nothing is rolled back"])
         })?;
         database.wait_for_commit(now())?;

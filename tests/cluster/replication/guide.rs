@@ -1,4 +1,4 @@
-//! Runs every code block of the volume guide on Gitea, in order and on a terminal.
+//! Runs the main sections of the guides in `docs/backups` on Gitea, on a terminal.
 //!
 //! Only the examples of node names, paths, times and IDs are replaced. Each step first causes the
 //! situation that its command is for, and ends with [`Gitea::check`].
@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Error, Result, bail, ensure};
-use hepto_tests::{Disk, directory};
+use hepto_tests::{Disk, directory, guide};
 
 use super::homes::{self, Provisioner};
 use crate::check::eventually;
@@ -18,7 +18,20 @@ use crate::node::{operator_key, set_config, wait_for_state};
 use crate::report::Report;
 use crate::terminal::{self, PROMPT};
 
-pub const PAGE: &str = include_str!("../../../docs/guide/volumes.md");
+/// In the order in which they run.
+const SECTIONS: [&str; 11] = [
+    "backups/configure.md#offer-space",
+    "backups/configure.md#check-the-backups",
+    "backups/configure.md#change-what-is-backed-up",
+    "backups/configure.md#back-up-a-host-directory",
+    "backups/restore.md#restore-an-application",
+    "backups/restore.md#restore-one-volume-or-file",
+    "backups/move-and-fail-over.md#move-an-application",
+    "backups/move-and-fail-over.md#fail-over",
+    "backups/move-and-fail-over.md#automatic-failover",
+    "backups/move-and-fail-over.md#when-the-old-home-returns",
+    "backups/restore.md#restore-without-a-cluster",
+];
 /// The guide's `sleepy`, on which the application starts.
 const SLEEPY: &str = "venus";
 /// The guide's `happy`.
@@ -42,7 +55,7 @@ pub fn check(report: &mut Report) {
     homes::wait_until_ready(&cluster);
     let mut gitea = Gitea::install(cluster, "blog", SLEEPY, SLEEPY);
     gitea.add_claim("cache").expect("add a claim");
-    for step in steps() {
+    for step in steps().iter().map(String::as_str) {
         let mut lines = step.lines();
         let title = lines.find(|line| line.contains('=')).unwrap_or(step);
         report.step(&format!("`{title}`"), || {
@@ -53,17 +66,12 @@ pub fn check(report: &mut Report) {
     gitea.cluster.stop(report);
 }
 
-/// Returns each `hepto-node` command of the page's code blocks, and each other block as a whole.
-fn steps() -> Vec<&'static str> {
+/// Returns each `hepto-node` command of the [`SECTIONS`], and each other block as a whole.
+fn steps() -> Vec<String> {
     let mut steps = Vec::new();
-    // `pull.rs` runs the rest.
-    let (page, _) = PAGE
-        .split_once("## Keep an offline copy")
-        .expect("a section");
-    for block in page.split("```").skip(1).step_by(2).map(str::trim) {
+    for block in SECTIONS.into_iter().flat_map(guide::all_blocks) {
         if block.starts_with("hepto-node") {
-            let commands = block.lines().filter_map(|line| line.split('#').next());
-            steps.extend(commands.map(str::trim));
+            steps.extend(block.lines().map(str::to_owned));
         } else {
             steps.push(block);
         }
@@ -76,10 +84,8 @@ fn run_step(gitea: &mut Gitea, step: &str, photos: &Path) -> Result<()> {
     match words.collect::<Vec<_>>()[..] {
         ["toml", "[backup]", ..] => offer_space(gitea, step),
         ["toml", "[node]", ..] => include_host_directory(gitea, step, photos),
-        ["yaml", "securityContext:", ..] => check_security_context(gitea, step),
         ["volume", "list"] => run(gitea, step, &["blog/data", DATABASE, "protected"]),
         ["volume", "history", _] => run(gitea, step, &["mars"]),
-        ["volume", "backup", _] => run(gitea, step, &["done"]),
         ["kubectl", .., "hepto-node/failover=automatic"] => {
             run(gitea, step, &["annotated"])?;
             // The next section starts with this.
@@ -160,16 +166,6 @@ fn offer_space(gitea: &Gitea, block: &str) -> Result<()> {
             .exists()
     );
     Ok(())
-}
-
-/// Checks that the API server takes the block as part of a pod's spec.
-fn check_security_context(gitea: &Gitea, block: &str) -> Result<()> {
-    let settings = block.trim_start_matches("yaml").replace('\n', "\n      ");
-    let command = format!(
-        "hepto-node kubectl -n blog patch deployment gitea --dry-run=server --warnings-as-errors \
-         --output=jsonpath={{..securityContext}} --patch='spec:\n  template:\n    spec:{settings}'"
-    );
-    run(gitea, &command, &[r#""fsGroup":33"#, "OnRootMismatch"])
 }
 
 fn include_host_directory(gitea: &Gitea, block: &str, photos: &Path) -> Result<()> {

@@ -155,7 +155,8 @@ fn rebuild(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
     Ok(())
 }
 
-fn provide_gitea(master: &Node) -> Result<()> {
+/// Gives a new node the binary that Gitea's pod runs.
+pub fn provide_gitea(master: &Node) -> Result<()> {
     fs::create_dir(data_dir(master).join("gitea"))?;
     let binary = std::env::var_os("HEPTO_GITEA").context("HEPTO_GITEA is not set")?;
     Ok(fs::copy(binary, data_dir(master).join("gitea/gitea")).map(drop)?)

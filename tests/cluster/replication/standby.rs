@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use hepto_tests::guide;
 
 use super::homes::{self, Provisioner};
 use crate::check::{eventually, seconds_since};
@@ -22,7 +23,8 @@ pub fn check(report: &mut Report) {
         gitea.wait_for_backups(&[FILES, DATABASE])?;
         gitea.kubectl("annotate namespace blog hepto-node/standby=pluto")?;
         push_and_back_up(&mut gitea, "one", "pluto")?;
-        gitea.kubectl("annotate --overwrite namespace blog hepto-node/standby=true")?;
+        let annotate = guide::block("backups/move-and-fail-over.md#keep-a-standby-copy");
+        terminal::run(gitea.master(), &format!("{annotate} --overwrite"))?;
         terminal::try_run(gitea.master(), "hepto-node volume list")?
             .require(0, &["unencrypted standby copy on pluto"])?;
         Ok(())

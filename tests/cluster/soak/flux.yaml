@@ -1,4 +1,4 @@
-# kustomize-controller stays on the masters, as docs/guide/deploy-from-git.md advises.
+# kustomize-controller stays on the masters, as docs/apps/gitops.md advises.
 apiVersion: v1
 kind: Namespace
 metadata: {name: flux-system}

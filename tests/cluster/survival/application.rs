@@ -129,6 +129,12 @@ impl<'a> Application<'a> {
         )
     }
 
+    /// Runs a command of a guide, whose namespace is `blog`.
+    pub fn try_guide(&self, command: &str) -> Result<Transcript> {
+        let command = command.replace("blog", self.kind.namespace);
+        terminal::try_run(self.cluster.master(), &command)
+    }
+
     /// Like [`Application::try_volume`], for a command that must succeed.
     pub fn volume(&self, command: &str, options: &str) -> Result<String> {
         self.try_volume(command, options)?.require(0, &[])

@@ -4,6 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use hepto_tests::guide;
 
 use super::application::{Application, GITEA, Kind, SCRIPTS, State};
 use crate::check::{eventually, seconds_since};
@@ -111,10 +112,13 @@ fn restore_recreated(application: &Application<'_>, saved: &State) -> Result<Str
     let refusal = application.try_volume("restore", "--yes")?;
     let refusal = refusal.require(1, &["E-VOLUME-AMBIGUOUS"])?;
     let start = Instant::now();
-    terminal::run(
-        master,
-        advised_command(&refusal, "hepto-node volume restore")?,
-    )?;
+    let restore = guide::block("apps/gitops.md#get-the-data-back-into-an-empty-application");
+    let advised = advised_command(&refusal, "hepto-node volume restore")?;
+    ensure!(
+        advised == restore.replace("blog", application.kind.namespace),
+        "the message and the guide differ: {advised}"
+    );
+    application.try_guide(&restore)?.require(0, &[])?;
     let took = seconds_since(start);
     application.check_items(saved)?;
     eventually(|| {
@@ -133,16 +137,18 @@ fn rolled_back(git: &FromGit<'_>) -> Result<String> {
         Ok(directory.join("migrated").exists())
     };
     let saved = application.save()?;
+    let [backup, rollback] = guide::blocks("apps/gitops.md#roll-back-an-upgrade");
+    application.try_guide(&backup)?.require(0, &[])?;
     git.run("commit 2")?;
     git.run("wait")?;
     application.write()?;
-    let refusal = application.try_volume("restore", "--objects --yes")?;
+    let refusal = application.try_guide(&rollback)?;
     let refusal = refusal.require(1, &["E-OBJECTS-MANAGED", git.manager])?;
     ensure!(is_migrated()?, "version 2 has not migrated the data");
 
     terminal::run(master, advised_command(&refusal, "hepto-node kubectl")?)?;
     let start = Instant::now();
-    let report = application.volume("restore", "--objects --yes")?;
+    let report = application.try_guide(&rollback)?.require(0, &[])?;
     let took = seconds_since(start);
     sleep(RECONCILIATIONS);
     application.check(&saved)?;

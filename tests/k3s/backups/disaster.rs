@@ -5,15 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 use hepto_lab::LAN;
-use hepto_tests::{Machine, Node, NodeSpec, Outcome, isolated_for, minutes, shell};
+use hepto_tests::{Machine, Node, NodeSpec, Outcome, guide, isolated_for, minutes, shell};
 use serde_json::json;
 
 use super::TEST_TIMEOUT;
 use super::application::{DATA, assert_consistent, journal};
 use super::fixture::{Cluster, NODES, OFFER, offer_space, random_bytes, text};
 use crate::master_snapshot::{create_master_snapshot, restore};
-
-const GUIDE: &str = include_str!("../../../docs/guide/volumes.md");
 
 #[test]
 fn restored_master_and_stock_restic_find_the_backups() {
@@ -74,10 +72,11 @@ fn restored_master_and_stock_restic_find_the_backups() {
         assert!(cluster.run("list")["last_pull_age_s"].is_u64());
         cluster.stop();
 
-        let find = recipe("grep -l").replace("/media/disk/backups", "offline/*");
+        let [find, recover] = guide::blocks("backups/restore.md#restore-without-a-cluster");
+        let find = find.replace("/media/disk/backups", "offline/*");
         let found = run_recipe(&find, &directory);
         let repository = found.trim().strip_suffix("/hepto/volume.json").unwrap();
-        let recover = recipe("restore latest").replace("/media/disk/backups/VOLUME_ID", repository);
+        let recover = recover.replace("/media/disk/backups/VOLUME_ID", repository);
         let check = "restic --no-lock check --read-data";
         run_recipe(&format!("{} && {check}", recover.trim_end()), &directory);
         let restored = assert_consistent(&directory.join("restored/volume"));
@@ -266,14 +265,6 @@ fn take_over(master: &Node, copies: &Path, key: &Path, options: &[&str]) -> Outc
 
 fn pull(master: &Node, directory: &Path) -> Outcome {
     master.run(&["volume", "pull", path_text(directory)])
-}
-
-/// Returns the guide's only code block that contains `marker`.
-fn recipe(marker: &str) -> &'static str {
-    let blocks = GUIDE.split("```").skip(1).step_by(2);
-    let found: Vec<&str> = blocks.filter(|block| block.contains(marker)).collect();
-    assert_eq!(found.len(), 1, "blocks with {marker:?}");
-    found[0]
 }
 
 /// Runs a script in `directory`, and returns its standard output.

@@ -1,21 +1,16 @@
-//! Follows "A home is lost" on a terminal, in a home behind CGNAT.
+//! Follows "A node is lost" on a terminal, in a home behind CGNAT.
 
 use std::fs;
 use std::process::Command;
 
 use hepto_tests::{
-    Families, Lab, Lan, Machine, Node, Outcome, isolated_for, shell, stand_in, until,
+    Families, Lab, Lan, Machine, Node, Outcome, guide, isolated_for, shell, stand_in, until,
 };
 
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 use crate::PROGRAM;
 use crate::k3s_node::{ZONE, generate_operator_key, ready_nodes};
 use crate::master_snapshot::{create_master_snapshot, wait_for_copies};
-
-const PAGE: &str = include_str!("../../../../docs/guide/a-home-is-lost.md");
-const TAKEOVER: &str = "hepto-node master takeover --identity operator.key";
-const DRY_RUN: &str =
-    "hepto-node master takeover --dry-run --identity operator.key --from grumpy.age";
 
 /// Runs a script in the lab's directory. It must succeed, and print these texts.
 fn run(lab: &Lab, machine: &Machine<'_>, script: &str, texts: &[&str]) -> Outcome {
@@ -47,10 +42,10 @@ fn zone(master: &Node, name: &str) -> Option<String> {
 #[ignore = "sets up five nodes with their preflight checks: make test-slow"]
 fn home_behind_cgnat_takes_over_and_invites_the_old_machine() {
     isolated_for(2 * TEST_TIMEOUT, || {
-        assert!(
-            [TAKEOVER, DRY_RUN]
-                .iter()
-                .all(|command| PAGE.lines().any(|line| line == *command))
+        let takeover = guide::block("recover/lost-node.md#take-over-the-master");
+        let dry_run = guide::command(
+            "backups/configure.md#enable-snapshots-of-the-master",
+            "--dry-run",
         );
         let lab = &Lab::new(PROGRAM);
         lab.serve_dns_roots();
@@ -91,7 +86,7 @@ fn home_behind_cgnat_takes_over_and_invites_the_old_machine() {
         run(
             lab,
             third,
-            &format!("{unprivileged} {DRY_RUN}"),
+            &format!("{unprivileged} {dry_run}"),
             &["intact"],
         );
 
@@ -100,11 +95,11 @@ fn home_behind_cgnat_takes_over_and_invites_the_old_machine() {
             "nft 'add table inet outage; add chain inet outage lost { type filter hook forward priority -1; policy drop; }'",
         );
         until(OPERATION_TIMEOUT, "only the master is unreachable", || {
-            !run(lab, second, &format!("{TAKEOVER} --dry-run"), &[])
+            !run(lab, second, &format!("{takeover} --dry-run"), &[])
                 .text
                 .contains("refused")
         });
-        let dialog = format!(r"printf 'yes\n\n' | script -qec '{TAKEOVER}' /dev/null");
+        let dialog = format!(r"printf 'yes\n\n' | script -qec '{takeover}' /dev/null");
         run(lab, second, &dialog, &["type yes", "is the master of"]);
         let master = second.node("grumpy");
         master.wait_for_status(OPERATION_TIMEOUT, "both agents follow", |status| {
