@@ -109,7 +109,7 @@ fn restore_recreated(application: &Application<'_>, saved: &State) -> Result<Str
     );
     terminal::wait_for_problem(master, &["W-VOLUME-RECREATED", &claim])?;
     application.back_up()?;
-    let refusal = application.try_volume("restore", "--yes")?;
+    let refusal = application.try_volume("restore", "")?;
     let refusal = refusal.require(1, &["E-VOLUME-AMBIGUOUS"])?;
     let start = Instant::now();
     let restore = guide::block("apps/gitops.md#get-the-data-back-into-an-empty-application");
