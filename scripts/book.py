@@ -48,7 +48,8 @@ def find_mdbook() -> str:
             return program
     print(f"book: installing mdBook {MDBOOK_VERSION} in {prefix}", file=sys.stderr)
     if shutil.which("micromamba"):
-        command = ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"mdbook={MDBOOK_VERSION}"]
+        command = ["micromamba", "create", "-qy", "-p", str(prefix), f"mdbook={MDBOOK_VERSION}"]
+        command += ["--override-channels", "-c", "conda-forge"]
     elif shutil.which("cargo"):
         command = ["cargo", "install", "--quiet", "--locked", "--debug", "--root", str(prefix), f"mdbook@{MDBOOK_VERSION}"]
         command += ["--no-default-features", "--features", "search"]
@@ -119,7 +120,7 @@ def render(files: set[Path], output: Path) -> None:
             write(staging / staged_path(page), relink(markdown, page, targets, staged_path).encode())
         # English comes first: mdBook empties its destination, which contains the French one.
         for language, source in (("en", ENGLISH), ("fr", FRENCH)):
-            settings = {"MDBOOK_BOOK__SRC": str(source), "MDBOOK_BOOK__LANGUAGE": language, "MDBOOK_LOG": "error"}
+            settings = {"MDBOOK_BOOK__SRC": str(source), "MDBOOK_BOOK__LANGUAGE": language, "MDBOOK_LOG": "warn"}
             subprocess.run([mdbook, "build", staging, "--dest-dir", output / source], env=os.environ | settings, check=True)
             (output / source / ".nojekyll").unlink()
     write(output / "index.html", REDIRECT.encode())
