@@ -24,6 +24,7 @@ MDBOOK_VERSION = "0.5.2"
 ENGLISH = Path("docs")
 FRENCH = Path("docs/fr")
 SHIPPED_DIRECTORIES = ["docs", "dist/grafana", "dist/prometheus", "examples"]
+SHIPPED_SUFFIXES = {".json", ".md", ".png", ".svg", ".txt", ".yaml"}
 # mdBook reads one directory, so the pages at the top of the repository are staged under these names.
 TOP_LEVEL_PAGES = {
     Path("README.md"): ENGLISH / "overview.md",
@@ -60,9 +61,10 @@ def find_mdbook() -> str:
 
 
 def shipped_files() -> set[Path]:
-    command = ["git", "ls-files", "-z", "--", *SHIPPED_DIRECTORIES, ":!docs/theme", ":!docs/book.toml"]
-    names = subprocess.check_output(command, cwd=ROOT, text=True).split("\0")
-    return {Path(name) for name in names if (ROOT / name).is_file()} | set(TOP_LEVEL_PAGES)
+    files = set(TOP_LEVEL_PAGES)
+    for directory in SHIPPED_DIRECTORIES:
+        files.update(path.relative_to(ROOT) for path in (ROOT / directory).rglob("*") if path.suffix in SHIPPED_SUFFIXES)
+    return files
 
 
 def staged_path(source: Path) -> Path:

@@ -53,7 +53,7 @@ def find_errors(directory: Path) -> list[str]:
 
 def check(directory: Path) -> None:
     if errors := find_errors(directory):
-        sys.exit("\n".join([*errors, "book: fix these links; a new page needs `git add` and a line in SUMMARY.md"]))
+        sys.exit("\n".join([*errors, "book: fix these links; a new page needs a line in SUMMARY.md"]))
 
 
 if __name__ == "__main__":
