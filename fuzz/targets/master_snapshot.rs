@@ -52,7 +52,7 @@ fuzz_target!(|data: &[u8]| {
 });
 
 fn encrypt(plain: &[u8]) -> Vec<u8> {
-    let writer = age::Writer::new(&IDENTITY[0].recipient(), &mut SystemRandom, Vec::new());
+    let writer = age::encrypt(&IDENTITY[0].recipient(), Vec::new());
     let mut writer = writer.expect("memory");
     writer.write_all(plain).expect("memory");
     writer.finish().expect("memory")

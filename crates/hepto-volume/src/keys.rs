@@ -4,7 +4,6 @@
 
 use std::io::Write;
 
-use hepto_config::secret_file::SystemRandom;
 use hepto_config::{ClusterSecret, Config, former_keys};
 use hepto_restic::Password;
 use hmac::{KeyInit, Mac, SimpleHmac};
@@ -85,7 +84,7 @@ impl Keys {
     pub fn recovery_key(&self, volume: VolumeId, recipient: &str) -> Option<String> {
         let recipient = recipient.parse().ok()?;
         let password = self.password(volume);
-        let mut writer = hepto_age::Writer::new(&recipient, &mut SystemRandom, Vec::new()).ok()?;
+        let mut writer = hepto_age::encrypt(&recipient, Vec::new()).ok()?;
         writeln!(writer, "{}", password.as_str()).ok()?;
         writer.finish().ok().map(hex::encode)
     }
@@ -166,6 +165,7 @@ mod tests {
     use std::io::read_to_string;
 
     use hepto_age::{Identity, Reader};
+    use hepto_config::secret_file::SystemRandom;
 
     use super::*;
 

@@ -91,8 +91,7 @@ impl Fixture {
         &self,
         fill: impl FnOnce(&mut Builder<GzEncoder<hepto_age::Writer<Vec<u8>>>>),
     ) -> Vec<u8> {
-        let encrypted =
-            hepto_age::Writer::new(&self.keys[0].recipient(), &mut SystemRandom, Vec::new());
+        let encrypted = hepto_age::encrypt(&self.keys[0].recipient(), Vec::new());
         let mut tar = Builder::new(GzEncoder::new(encrypted.unwrap(), Compression::fast()));
         fill(&mut tar);
         tar.into_inner()
@@ -208,14 +207,22 @@ fn mac_is_verified_without_extraction() {
 fn corruption_and_wrong_key_are_distinguished() {
     let fixture = Fixture::new();
     let snapshot = fixture.snapshot(metadata());
-    for cut in [snapshot.len() - 1, snapshot.len() / 2, 300] {
+    // The header's length is random. Its last line and the nonce have 64 bytes.
+    let last_line = snapshot
+        .windows(4)
+        .position(|bytes| bytes == b"\n---")
+        .unwrap()
+        + 1;
+    let payload = last_line + 64;
+    let middle = payload.midpoint(snapshot.len());
+    for cut in [snapshot.len() - 1, middle, payload + 100] {
         let error = read(&snapshot[..cut], &fixture.keys, Some(KEY), None).unwrap_err();
         assert!(
             matches!(error, Error::Age(hepto_age::Error::Corrupted)),
             "{cut}: {error:?}"
         );
     }
-    for position in [250, snapshot.len() / 2, snapshot.len() - 1] {
+    for position in [payload + 50, middle, snapshot.len() - 1] {
         let mut changed = snapshot.clone();
         changed[position] ^= 0x10;
         let error = read(&changed[..], &fixture.keys, Some(KEY), None).unwrap_err();

@@ -8,7 +8,6 @@ use std::path::Path;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hepto_base::Timestamp;
-use hepto_config::secret_file::SystemRandom;
 use tar::{Builder, EntryType, Header};
 use zeroize::Zeroizing;
 
@@ -46,7 +45,7 @@ pub(crate) fn write<W: Write>(
     recipient: &hepto_age::Recipient,
     out: W,
 ) -> io::Result<W> {
-    let encrypted = hepto_age::Writer::new(recipient, &mut SystemRandom, out)?;
+    let encrypted = hepto_age::encrypt(recipient, out)?;
     let tar = Builder::new(GzEncoder::new(encrypted, Compression::default()));
     let mut packer = Packer {
         tar,
