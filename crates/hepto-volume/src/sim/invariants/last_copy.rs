@@ -67,7 +67,7 @@ impl World {
             let time = self.time;
             assert!(
                 lost.is_empty(),
-                "the last copy of {lost:?} was deleted at {time} ms"
+                "the last copy of {lost:?} was deleted at {time:?}"
             );
         }
     }

@@ -44,7 +44,7 @@ fn each_loss_of_quorum_restarts_the_delay_or_the_wait_for_the_lease() {
             lose_quorum(&mut world, *from, *until);
         }
         let time = time_until_failover(&mut world);
-        println!("{outages:?}: {time} ms");
+        println!("{outages:?}: {time:?}");
         assert_seconds(time, expected);
     }
 }
