@@ -27,13 +27,15 @@ DENY_WARNINGS = $(shell grep -qF "\"$$(rustc --version | cut -d ' ' -f 2)\"" rus
 TOOLS := target/tools
 ACTIONLINT_VERSION := 1.7.12
 CARGO_DENY_VERSION := 0.19.0
+CARGO_MUTANTS_VERSION := 27.1.0
 NEXTEST_VERSION := 0.9.132
 ACTIONLINT := $(TOOLS)/actionlint-$(ACTIONLINT_VERSION)/actionlint
 CARGO_DENY := $(TOOLS)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
+CARGO_MUTANTS := $(TOOLS)/cargo-mutants-$(CARGO_MUTANTS_VERSION)/bin/cargo-mutants
 NEXTEST := $(TOOLS)/nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
 LINT_VENV := $(TOOLS)/lint-venv
 
-.PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup bench-disks bench-applications processors scale rules picture page
+.PHONY: help demo test sim mutants fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup bench-disks bench-applications processors scale rules picture page
 .PHONY: help-all download test-real test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag release
 
 MAIN_TARGETS := demo install uninstall test check lint test-all test-real vm book dist clean help-all
@@ -78,6 +80,12 @@ sim: toolchain ## Simulate clusters from random seeds until one fails; TIME=10m 
 	HEPTO_SIM_SEEDS=40 $(CARGO) test --workspace --locked --tests -- simulation::scenarios::
 	HEPTO_SIM_TIME=2m HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --tests -- sim::chaos:: --nocapture
 	HEPTO_SIM_TIME="$(TIME)" HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --test sim -- churn:: forged_statements:: outage:: model::membership --nocapture
+
+mutants: toolchain $(CARGO_MUTANTS) ## Mutate the code that decides deletions, retention and fencing; ONLY=contact.rs selects files
+	HEPTO_SIM_SEED=0 $(CARGO_MUTANTS) mutants $(foreach glob,$(ONLY),--file '$(glob)')
+
+$(CARGO_MUTANTS): | toolchain
+	$(CARGO) install --quiet --locked --debug --root $(TOOLS)/cargo-mutants-$(CARGO_MUTANTS_VERSION) cargo-mutants@$(CARGO_MUTANTS_VERSION)
 
 fuzz: toolchain ## Fuzz every decoder with libFuzzer; TIME=10m is the total, TARGET=record selects one
 	@scripts/toolchain.sh c++:g++ >/dev/null
