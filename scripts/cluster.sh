@@ -158,8 +158,9 @@ cargo build --workspace --bins --test cluster --locked
 case $kind in
 k3s) tests=(--skip what_people_install --skip ingress_ "${@:2}") ;;
 apps) tests=(what_people_install "${@:2}") ;;
-ingress) [[ ${2:--} == -* ]] && tests=(ingress_ "${@:2}") || tests=("${@:2}") ;;
+ingress) tests=(ingress_ "${@:2}") ;;
 esac
+[[ $kind == k3s || ${2:--} == -* ]] || tests=("${@:2}")
 for name in "${excluded_tests[@]}"; do tests+=(--skip "$name"); done
 # One after another: each is a cluster of its own.
 cargo test --workspace --locked --test cluster -- --test-threads=1 "${tests[@]}"
