@@ -1,7 +1,7 @@
 //! Backups, restores, moves and failovers of volumes.
 
 use crate::report::run;
-use crate::{TEST_TIMEOUT, data_safety, replication};
+use crate::{TEST_TIMEOUT, data_safety, guides, replication};
 
 #[test]
 fn volume_with_a_million_files() {
@@ -99,6 +99,24 @@ fn volume_guide_with_gitea() {
         "The volume guide with Gitea and PostgreSQL",
         2 * TEST_TIMEOUT,
         replication::guide::check,
+    );
+}
+
+#[test]
+fn application_guides_with_gitea() {
+    run(
+        "The guides for applications",
+        2 * TEST_TIMEOUT,
+        guides::applications::check,
+    );
+}
+
+#[test]
+fn recovery_guides_with_gitea() {
+    run(
+        "The guides for lost nodes",
+        2 * TEST_TIMEOUT,
+        guides::recovery::check,
     );
 }
 
