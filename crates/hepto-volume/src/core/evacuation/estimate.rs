@@ -9,7 +9,7 @@ use crate::core::node::MAX_URGENT_TRANSFERS;
 /// The steps of an operation besides the restore, and the start of the pods.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// How long each volume, with its worker and its pod, delays the next application on its target.
-const QUEUE_TIME_PER_VOLUME: Duration = Duration::from_secs(3);
+const QUEUE_TIME_PER_VOLUME: Duration = Duration::from_secs(1);
 /// With [`STARTUP_TIME`], a little slower than the failover in docs/development/benchmarks/cluster.md.
 const RESTORED_BYTES_PER_SECOND: u64 = 50_000_000;
 const RESTORED_FILES_PER_SECOND: u64 = 2_000;
