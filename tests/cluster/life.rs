@@ -7,6 +7,7 @@ mod handover;
 mod import;
 mod lan;
 mod masters;
+mod site;
 mod storage;
 mod theft;
 mod world;

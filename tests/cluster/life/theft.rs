@@ -6,6 +6,7 @@ use std::{fs, mem, thread};
 use anyhow::{Context, Error, Result, anyhow, ensure};
 use hepto_tests::{Node, RepositoryCopy, stdout};
 
+use super::site;
 use super::world::{NAMESPACE, World, printed_command, wait};
 use crate::cluster::install_images;
 use crate::gitea::{DATABASE, FILES};
@@ -22,6 +23,7 @@ pub fn run(world: &mut World) -> Result<()> {
     let name = world.master().name().to_owned();
     // Gitea's home confirms; the third one hosts the new master.
     let host = if name == "pluto" { "mars" } else { "pluto" };
+    site::deploy_on_master(world)?;
     terminal::run(world.master(), CREATE_TOKEN)?;
     world
         .gitea
@@ -82,6 +84,7 @@ pub fn run(world: &mut World) -> Result<()> {
     let checks = [
         check_access(world, &stolen, &old_token),
         check_data(world, host, &old_password),
+        site::check(world),
     ];
     if stolen.is_started() {
         node::stop(&mut stolen).map_err(Error::msg)?;

@@ -70,7 +70,7 @@ impl World {
             let machine = lan.machine(lab, 2, Families::Both);
             let outcome = if let Some(master) = nodes.first() {
                 let token = wait("the master invites", || {
-                    let outcome = machine.invite(master, &[name]);
+                    let outcome = master.run(&["invite", name]);
                     ensure!(outcome.code == 0, outcome.text);
                     Ok(outcome.token())
                 })?;
