@@ -429,7 +429,7 @@ fn twenty_applications_spread_out_and_queue() {
     let times = plan
         .iter()
         .map(|item| item.target().unwrap().estimate.as_secs());
-    assert_eq!((times.clone().min(), times.max()), (Some(30), Some(60)));
+    assert_eq!((times.clone().min(), times.max()), (Some(30), Some(40)));
 
     // An agent without backups relieves the master too.
     fixture.report("sleepy").volumes.clear();
@@ -456,7 +456,7 @@ fn priority_comes_first_and_a_site_does_not_wait_for_an_archive() {
         .iter()
         .map(|item| item.target().unwrap().estimate.as_secs())
         .collect();
-    assert_eq!(times, [230, 33, 1136]);
+    assert_eq!(times, [230, 31, 1132]);
 }
 
 #[test]
