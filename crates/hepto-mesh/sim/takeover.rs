@@ -1,6 +1,7 @@
 //! The only master, n0, is restored on other machines. Exactly one of them remains.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use hepto_diagnostic::Code;
 use hepto_mesh::core::{KnownMaster, Settings, Succession};
@@ -134,7 +135,9 @@ fn loser_that_receives_no_mesh_message_gets_no_session() {
         let now = world.now;
         let agent = *world.nodes[1].tunnel.own();
         let [from, to] = [0, 1].map(World::address);
-        let initiation = world.nodes[0].tunnel.handshake(&agent, to, u64::MAX, now);
+        let initiation = world.nodes[0]
+            .tunnel
+            .handshake(&agent, to, Duration::MAX, now);
         let (_, initiation) = initiation.expect("the agent is a peer");
         let (_, response) = world.nodes[1].tunnel.receive(&initiation, from, now);
         let response = response.expect("the WireGuard key is the master's");

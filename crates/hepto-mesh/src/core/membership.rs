@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use hepto_base::Timestamp;
 use zeroize::Zeroizing;
 
 use super::event::{Effect, Output, Peer, PeerChange};
@@ -253,7 +252,7 @@ mod tests {
             overlay_v4: None,
             mtu: 1320,
             datastore: Datastore::default(),
-            reset_at: Timestamp::EPOCH,
+            reset_at: hepto_base::Timestamp::EPOCH,
             server_settings: Vec::new(),
         };
         let mut state = PeerState::new(peer, established);

@@ -8,7 +8,7 @@ use crate::plan::tests::any::found_addresses;
 use crate::plan::tests::kernel::simulate;
 use crate::plan::tests::{address, desired, link, net, settled, text};
 use crate::stable_address::pair_networks;
-use crate::state::{Kind, Link, ObservedHostLink};
+use crate::state::{Desired, Kind, Link, ObservedHostLink};
 
 const HOST: u32 = 40;
 const NODE: u32 = 3;
