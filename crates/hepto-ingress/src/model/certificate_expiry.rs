@@ -3,11 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use derive_more::Display;
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use hepto_kube::routes::RouteKind;
 use hepto_kube::x509;
 use k8s_openapi::ByteString;
-use k8s_openapi::jiff::Timestamp;
+use k8s_openapi::jiff;
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -181,7 +182,10 @@ impl HostCertificate {
 
 /// Formats a time in whole seconds.
 pub(crate) fn rfc3339(time: SystemTime) -> String {
-    format!("{:.0}", Timestamp::try_from(time).unwrap_or(Timestamp::MAX))
+    format!(
+        "{:.0}",
+        jiff::Timestamp::try_from(time).unwrap_or(jiff::Timestamp::MAX)
+    )
 }
 
 /// Returns the state and the expiry of the first certificate in `pem`, as a certificate for `host`.

@@ -42,6 +42,7 @@ pub fn offline(status: &ClusterStatus, node: &Node) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use hepto_base::Seconds;
     use hepto_cluster_status::{Application, Inventory, Volume};
 
     use super::*;
@@ -50,7 +51,7 @@ mod tests {
         Volume {
             primary: primary.into(),
             automatic,
-            backups: [("pluto".into(), 60)].into(),
+            backups: [("pluto".into(), Seconds(60))].into(),
             ..Volume::default()
         }
     }
@@ -82,7 +83,7 @@ mod tests {
     #[test]
     fn backup_on_the_offline_node_itself_allows_no_failover() {
         let mut local = volume("mars", false);
-        local.backups = [("mars".into(), 60)].into();
+        local.backups = [("mars".into(), Seconds(60))].into();
         let fix = fix(&[local]);
         assert!(!fix.contains("failover"), "{fix}");
     }
