@@ -157,7 +157,7 @@ fn application_part(part: &Part) -> ApplicationPart {
         .flatten()
         .map(|(node, time)| RecoveryTarget {
             node: node.clone(),
-            estimate_s: time.into(),
+            estimate_s: Seconds::from(*time),
         });
     ApplicationPart {
         primary: part.primary.clone(),
