@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use hepto_base::Timestamp;
 use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{CatalogEntry, Retention, StoreError, StoreUsage};
@@ -456,7 +455,7 @@ mod tests {
             store.available("own").unwrap()
         };
         assert!(available(Lifecycle::Bound) < OFFER / 2);
-        assert!(available(Lifecycle::Deleted(Timestamp(1))) > OFFER * 3 / 4);
+        assert!(available(Lifecycle::Deleted(hepto_base::Timestamp(1))) > OFFER * 3 / 4);
         assert!(available(Lifecycle::Orphaned) < OFFER / 2);
     }
 }

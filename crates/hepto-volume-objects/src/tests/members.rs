@@ -81,7 +81,7 @@ fn namespace() -> Vec<Value> {
 
 fn members(objects: &[Value], filter: &Filter) -> [String; 2] {
     let members = Graph::new(objects.iter()).members(filter);
-    let text = |titles| {
+    let text = |titles: std::collections::BTreeSet<String>| {
         titles
             .into_iter()
             .collect::<Vec<_>>()

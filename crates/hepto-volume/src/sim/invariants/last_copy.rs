@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::model::{OperationKind, VolumeId};
 use crate::sim::data::Data;
 use crate::sim::machine::Disk;
-use crate::sim::{SECOND, TICK, World, time_of};
+use crate::sim::{TICK, World, time_of};
 
 /// A replica that lacks more of a backup than this is stale, rather than lagging. It covers the
 /// detection of an outage, a backup interval and the clock skew.
