@@ -81,8 +81,8 @@ sim: toolchain ## Simulate clusters from random seeds until one fails; TIME=10m 
 	HEPTO_SIM_TIME=2m HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --tests -- sim::chaos:: --nocapture
 	HEPTO_SIM_TIME="$(TIME)" HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --test sim -- churn:: forged_statements:: outage:: model::membership --nocapture
 
-mutants: toolchain $(CARGO_MUTANTS) ## Mutate the code that decides deletions, retention and fencing; ONLY=contact.rs selects files
-	HEPTO_SIM_SEED=0 $(CARGO_MUTANTS) mutants $(foreach glob,$(ONLY),--file '$(glob)')
+mutants: toolchain $(CARGO_MUTANTS) ## Mutate the code that decides deletions, retention and fencing; ONLY=hepto-restic selects a crate
+	HEPTO_SIM_SEED=0 $(CARGO_MUTANTS) mutants $(addprefix --package=,$(ONLY))
 
 $(CARGO_MUTANTS): | toolchain
 	$(CARGO) install --quiet --locked --debug --root $(TOOLS)/cargo-mutants-$(CARGO_MUTANTS_VERSION) cargo-mutants@$(CARGO_MUTANTS_VERSION)
