@@ -122,7 +122,7 @@ fn describe(plan: &ErasurePlan, erasure: &Erasure) -> Vec<String> {
     let selection = match erasure {
         Erasure::Before(time) => format!(
             "The backups of volumes and objects from before {}",
-            rfc3339(time)
+            rfc3339(*time)
         ),
         Erasure::Name(name) => format!("The backups named {name}"),
     };

@@ -161,8 +161,8 @@ fn describe(application: &str, rehearsal: &Rehearsal) -> String {
         manifests,
         ..
     } = rehearsal;
-    let time = rfc3339(backup_time);
-    let age = duration(clock::now().duration_since(backup_time));
+    let time = rfc3339(*backup_time);
+    let age = duration(clock::now().duration_since(*backup_time));
     let mut text = format!(
         "An isolated copy of {application} starts in the namespace {copy}, from the backup of {time} ({age} ago).\n\
          It runs on {node}, whose owner can then read its data and its SECRETS. The original keeps running."

@@ -66,7 +66,7 @@ pub fn recover_master(target: &Target, force: bool, is_rebuild: bool) -> anyhow:
     }
     drop(display);
     for (application, time) in &takeover.recovered {
-        let time = rfc3339(time);
+        let time = rfc3339(*time);
         println!("{application}: restored from its backup of {time}; later writes are lost");
     }
     let needs_action = |warning: &&Diagnostic| match warning.code() {

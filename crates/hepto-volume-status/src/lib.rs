@@ -115,7 +115,7 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
         only_on_primary: volume.is_only_on_primary,
         backups: volume.backups.iter().map(backup).collect(),
         diverged: volume.diverged.iter().cloned().collect(),
-        expires: volume.expires.map(|time| rfc3339(time)),
+        expires: volume.expires.map(rfc3339),
     }
 }
 

@@ -125,7 +125,7 @@ impl NodeReport {
             entry.error = error.cloned();
             entry.target.clone_from(&item.target);
             entry.backup_time = item.data_time;
-            entry.data_time = item.data_time.map(|time| rfc3339(time));
+            entry.data_time = item.data_time.map(rfc3339);
         }
     }
 
