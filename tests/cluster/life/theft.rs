@@ -45,10 +45,8 @@ pub fn run(world: &mut World) -> Result<()> {
 
     let agent = world.node(host);
     let master = agent.sibling(&name);
-    let takeover = format!(
-        "hepto-node master takeover --new-keys --stolen {name} --identity {:?}",
-        operator_key()
-    );
+    let [takeover, _] = hepto_tests::guide::blocks("recover/rebuild.md#replace-the-master");
+    let takeover = format!("{takeover} --stolen {name}");
     let output = thread::scope(|scope| {
         let command = scope.spawn(|| world.command(agent, &takeover));
         wait("the master is restored", || {
