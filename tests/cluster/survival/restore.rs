@@ -37,7 +37,7 @@ pub fn deleted_namespace(application: &Application<'_>) -> Result<String> {
         let restore = guide::block("backups/restore.md#bring-back-a-deleted-namespace");
         let start = Instant::now();
         application.try_guide(&restore)?.require(0, &[])?;
-        Ok(seconds_since(start))
+        anyhow::Ok(seconds_since(start))
     })?;
     application.check(&saved)?;
     in_files("cksum media/* | cmp - ~/media.sums; rm -r media")?;
