@@ -6,7 +6,6 @@ use std::env;
 use std::error::Error;
 use std::path::Path;
 
-
 use hepto_base::Timestamp;
 use hepto_restic::{
     CatalogEntry, Id, Password, RestoreRequest, SnapshotKind, Store, check_restore, restore,

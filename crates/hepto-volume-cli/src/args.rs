@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 use hepto_control::node_selection::Target;
 use hepto_volume::core::checks::is_valid_claim_name;
 use hepto_volume::model::{Label, Retention};
-use hepto_volume_operations::import::CLASSES;
 use hepto_volume_import::Owner;
 use hepto_volume_objects::LabelSelector;
+use hepto_volume_operations::import::CLASSES;
 
 use crate::browse::{ExportArgs, FilesArgs};
 use crate::pull::PullArgs;

@@ -67,7 +67,10 @@ mod tests {
             ("config-show", output::<hepto_config::EffectiveConfig>()),
             ("ingress-status", output::<IngressReport>()),
             ("notify-list", output::<hepto_notify::NotifyReport>()),
-            ("mtu", output::<hepto_troubleshoot::path_mtu::PathMtuSurvey>()),
+            (
+                "mtu",
+                output::<hepto_troubleshoot::path_mtu::PathMtuSurvey>(),
+            ),
             ("node-list", output::<hepto_status::NodeList>()),
             ("peers", output::<Vec<hepto_status::PeerStatus>>()),
             ("ping", output::<PingReport>()),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use hepto_status::format::bytes;
 use hepto_volume::import::Import;
-use hepto_volume_operations::import::{ImportPlan, Mode};
 use hepto_volume_import::{Owner, Source};
+use hepto_volume_operations::import::{ImportPlan, Mode};
 
 use crate::confirm;
 
