@@ -92,7 +92,8 @@ pub fn group<'a>(
     causes.extend(problems.iter().copied().filter_map(Cause::failed_disk));
     causes.extend(failovers::causes(&problems, applications));
     let mut groups = Vec::new();
-    for cause in causes {
+    for mut cause in causes {
+        cause.add_stopped(applications);
         let members = take(&mut problems, |problem| cause.stands_for(problem));
         let mut group = Group::new(cause.headline.clone(), members);
         group.consequences = take(&mut problems, |problem| cause.explains(problem));

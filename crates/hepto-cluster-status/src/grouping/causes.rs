@@ -5,6 +5,7 @@
 
 use hepto_diagnostic::{Code, text};
 
+use crate::inventory::Application;
 use crate::summary::Problem;
 
 /// A code, and words of its message. `NODE` stands for the node's name.
@@ -98,6 +99,18 @@ impl Cause {
     /// Adds the failovers from a node that has returned, and the backups that catch up.
     pub(super) fn add_return(&mut self, node: &str) {
         self.add(node, &[FAILOVER, ABSENCE, BACKUPS_TO_NODE]);
+    }
+
+    /// Adds the applications on the offline nodes. Their pods stop being Ready well before their
+    /// Node does, so a scan may not know the cause yet.
+    pub(super) fn add_stopped(&mut self, applications: &[Application]) {
+        for application in applications {
+            let primaries = application.volumes.iter().map(|volume| &volume.primary);
+            let mut nodes = application.nodes.iter().chain(primaries);
+            if nodes.any(|node| self.offline_nodes.contains(node)) {
+                self.namespaces.push(application.namespace.clone());
+            }
+        }
     }
 
     fn add(&mut self, node: &str, patterns: &[&[Pattern]]) {

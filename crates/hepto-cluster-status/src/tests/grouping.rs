@@ -95,6 +95,24 @@ fn lost_home_is_one_problem_that_starts_with_the_command() {
 }
 
 #[test]
+fn outage_explains_its_sites_while_kubernetes_still_reports_the_node_as_ready() {
+    let mut nodes = lost_home();
+    let down = |namespace: &str| {
+        diagnostic!(
+            W_SITE_DOWN::no_pod,
+            host = format!("{namespace}.example.org"),
+            namespace,
+            service = "web",
+            kind = "Ingress"
+        )
+    };
+    report(&mut nodes[0], [down("app00"), down("app19")]);
+    assert_eq!(codes(&nodes), ["W-CLUSTER-NODE"]);
+    report(&mut nodes[0], [down("app20")]);
+    assert_eq!(codes(&nodes), ["W-CLUSTER-NODE", "W-SITE-DOWN"]);
+}
+
+#[test]
 fn outage_hides_no_problem_that_needs_its_own_action() {
     let mut nodes = lost_home();
     let volume = "app30/data";
