@@ -29,10 +29,14 @@ pub(crate) fn parse(extra: &[String]) -> Result<Vec<Argument>, Vec<usize>> {
         let carrier = arguments
             .last()
             .is_some_and(|last| last.name.ends_with("-arg"));
-        let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
-        let is_value = expects_value && carrier;
+        // The value of a flag such as `--kubelet-arg` may itself start with dashes.
+        let name = if expects_value && carrier {
+            None
+        } else {
+            word.strip_prefix("--").or_else(|| word.strip_prefix('-'))
+        };
         match name {
-            Some(name) if !is_value && !name.is_empty() && !name.starts_with(['-', '=']) => {
+            Some(name) if !name.is_empty() && !name.starts_with(['-', '=']) => {
                 let (name, value) = match name.split_once('=') {
                     Some((name, value)) => (name, Some(value.to_owned())),
                     None => (name, None),
