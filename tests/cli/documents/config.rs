@@ -51,6 +51,10 @@ fn complete(fragment: Table) -> Result<Table, String> {
                 section.remove(*replaced);
             }
         }
+        if settings.get("mode").and_then(Value::as_str) == Some("nat") {
+            section.remove("addresses");
+            section.remove("gateways");
+        }
         section.extend(settings);
     }
     Ok(config)
