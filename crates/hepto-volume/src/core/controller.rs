@@ -42,6 +42,12 @@ use super::view::View;
 use crate::keys::Keys;
 use crate::model::{Now, Record, VolumeId};
 
+const OPERATION_TICK: Duration = Duration::from_secs(1);
+const TICK: Duration = Duration::from_secs(5);
+/// A tick visits every application, so a large cluster ticks less often while all nodes are Ready.
+const IDLE_TICK_PER_APPLICATION: Duration = Duration::from_millis(400);
+const MAX_IDLE_TICK: Duration = Duration::from_secs(15);
+
 /// One master's controller. Only the leader reconciles; the others only poll.
 pub struct Controller {
     keys: Keys,
@@ -179,7 +185,15 @@ impl Controller {
             .records
             .values()
             .any(|record| record.operation.is_some());
-        let is_idle = view.records.is_empty() && view.found.is_empty();
-        (!is_idle).then_some(Duration::from_secs(if is_busy { 1 } else { 5 }))
+        if is_busy {
+            Some(OPERATION_TICK)
+        } else if view.records.is_empty() && view.found.is_empty() {
+            None
+        } else if view.nodes().into_iter().all(|node| view.is_ready(node)) {
+            let applications = view.records.len() as u32;
+            Some((IDLE_TICK_PER_APPLICATION * applications).clamp(TICK, MAX_IDLE_TICK))
+        } else {
+            Some(TICK)
+        }
     }
 }
