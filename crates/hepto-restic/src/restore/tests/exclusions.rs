@@ -54,7 +54,7 @@ fn paths_that_are_excluded_now_stay_even_below_a_surplus_directory() {
         "new/remote/a",
         "new/cache/a",
     ];
-    for path in kept.iter().chain(&["data", "new/surplus"]) {
+    for path in kept.iter().chain(&["data", "new/surplus", "deep/a/b/c"]) {
         fixture.write(path, "new");
     }
     fixture.write("new/cache/CACHEDIR.TAG", TAG);
@@ -188,4 +188,23 @@ fn former_directory_keeps_its_excluded_files_until_all_have_returned() {
         fs::remove_file(directory.join(path)).unwrap();
     }
     assert!(!former.trim().unwrap() && !directory.exists());
+}
+
+#[test]
+fn excluded_files_return_from_below_the_depth_of_their_pattern() {
+    let fixture = Fixture::new();
+    fixture.write("former/media/album/old.jpg", "old");
+    fixture.write("live/media/album/new.jpg", "new");
+    let former = crate::FormerDirectory {
+        path: fixture.data.join("former"),
+        exclusions: Exclusions {
+            excludes_caches: false,
+            ..exclusions("media")
+        },
+    };
+    former.return_to(&fixture.data.join("live")).unwrap();
+    assert_eq!(
+        read(&fixture, "live/media/album/old.jpg").as_deref(),
+        Some("old")
+    );
 }

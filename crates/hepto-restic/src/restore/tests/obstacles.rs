@@ -209,3 +209,28 @@ fn lost_data_is_found_by_the_check_and_its_only_copy_survives_the_restore() {
         assert_restores(&fixture, &safety);
     }
 }
+
+#[test]
+fn as_root_deletion_of_a_former_directory_does_not_enter_a_mount() {
+    on_small_disk(|fixture| {
+        let path = fixture.data.join("former");
+        fs::create_dir_all(path.join("disk")).unwrap();
+        mount(
+            "tmpfs",
+            path.join("disk"),
+            "tmpfs",
+            MountFlags::empty(),
+            c"size=1m",
+        )
+        .unwrap();
+        fixture.write("former/disk/file", "not the volume's");
+        let exclusions = crate::Exclusions {
+            patterns: Vec::new(),
+            excludes_caches: true,
+        };
+        let former = crate::FormerDirectory { path, exclusions };
+        assert!(matches!(former.trim(), Err(RestoreError::Conflict(_))));
+        assert!(former.path.join("disk/file").exists());
+        unmount(former.path.join("disk"), UnmountFlags::DETACH).unwrap();
+    });
+}

@@ -184,6 +184,8 @@ fn restored_snapshot_outlasts_three_maintenances() {
         .map(|round| fixture.back_up(START + SECOND * round))
         .collect();
     fixture.store.pin(VOLUME, backups[1].0).unwrap();
+    // A later restore does not release it.
+    fixture.store.pin(VOLUME, backups[5].0).unwrap();
     let expired = [Timestamp::EPOCH, START + 20_000 * DAY, START, START]
         .map(|now| fixture.maintain(now).unwrap().expired_snapshots);
     assert_eq!(expired, [0, 0, 0, 1]);

@@ -110,7 +110,9 @@ fn former_directory_is_diverged_if_its_successor_is_lost_without_a_backup() {
     ] {
         let mut node = former_primary(true, Some(FINAL_BACKUP));
         revise(&mut node, |new| new.has_backup = has_backup);
+        assert!(report(&node).diverged.is_empty());
         switch(&mut node, "grumpy", handover);
+        assert_eq!(report(&node).diverged.is_empty(), is_redundant);
         revise(&mut node, |new| new.has_backup = true);
         assert_eq!(
             deletes_copy(&node),
@@ -228,4 +230,54 @@ fn replaced_repository_is_deleted_only_when_it_is_expired_or_evicted_and_unneede
             [false; 5]
         );
     }
+}
+
+#[test]
+fn node_without_its_state_adopts_no_directory_that_may_have_been_superseded() {
+    let adopts = |change: fn(&mut Assignment)| {
+        let mut assignment = Assignment {
+            may_adopt: false,
+            ..assignment()
+        };
+        let id = assignment.id();
+        change(&mut assignment);
+        let mut node = assigned("sleepy", assignment);
+        assert_eq!(node.jobs(at(0)), []);
+        node.facts.volumes.entry(id).or_default().is_verified = true;
+        node.jobs(at(0)) == [Job::Adopt(id)]
+    };
+    assert!(adopts(|_| {}));
+    assert!(!adopts(
+        |assignment| assignment.version.phase = Phase::Revoked
+    ));
+    assert!(!adopts(|assignment| assignment.origin = Some(TaskId(2))));
+}
+
+#[test]
+fn node_without_its_state_does_not_reuse_the_name_of_a_copy() {
+    let id = assignment().id();
+    let mut node = Node::new("sleepy", Saved::after_loss(at(1000).wall), true, 1);
+    deliver(&mut node, assignment());
+    finish(&mut node, Outcome::Done);
+    switch(&mut node, "happy", None);
+    assert_eq!(node.jobs(at(0)), [Job::SetAside(id, 1001)]);
+}
+
+#[test]
+fn staging_directory_is_not_installed_after_another_restore_has_begun_to_change_it() {
+    let task = restore("happy", "happy", Destination::Staging);
+    let mut node = assigned("happy", assignment());
+    revise(&mut node, |new| new.restore = Some(task.clone()));
+    finish(&mut node, Outcome::Done);
+    revise(&mut node, |new| {
+        new.restore = Some(RestoreTask {
+            id: TaskId(9),
+            ..task
+        })
+    });
+    switch(&mut node, "happy", None);
+    assert!(
+        node.jobs(at(0))
+            .contains(&Job::DeleteStaging(assignment().id()))
+    );
 }
