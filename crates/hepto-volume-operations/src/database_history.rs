@@ -146,7 +146,7 @@ impl Admin {
                 };
                 let may_read = accepted < MAX_ACCEPTED || snapshot.is_requested();
                 let states = timeline.at(snapshot.data_time(), may_read).await;
-                let state = states.and_then(|state| state.get(&history.volume_of(&snapshot)));
+                let state = states.and_then(|states| states.get(&history.volume_of(&snapshot)));
                 if state < Some(&required) {
                     history
                         .snapshots

@@ -27,9 +27,12 @@ fn store(history: &History, all: &[&History]) -> String {
             .first()
             .is_some_and(|entry| is_replica_component(&entry.template))
     };
-    let mut replicated = all.iter().filter(is_replica).map(|object| release(object));
+    let mut replicated = all
+        .iter()
+        .filter(is_replica)
+        .map(|replica| release(replica));
     if let Some(own) =
-        release(history).filter(|own| replicated.any(|replicated| replicated.as_ref() == Some(own)))
+        release(history).filter(|own| replicated.any(|other| other.as_ref() == Some(own)))
     {
         return own;
     }

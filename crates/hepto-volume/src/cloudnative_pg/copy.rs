@@ -38,7 +38,10 @@ pub fn objects(database: &Value, claims: &Claims) -> Option<Vec<Value>> {
         json!({ "name": "tmp", "mountPath": "/tmp" }),
         json!({ "name": "shm", "mountPath": "/dev/shm" }),
     ];
-    for (claim, instance) in claims.iter().filter(|(_, claim)| claim.database == name) {
+    for (claim, instance) in claims
+        .iter()
+        .filter(|(_, instance)| instance.database == name)
+    {
         let volume = format!("claim-{}", volumes.len());
         volumes.push(json!({ "name": volume, "persistentVolumeClaim": { "claimName": claim } }));
         mounts.push(json!({ "name": volume, "mountPath": mount_path(instance.part) }));

@@ -86,8 +86,8 @@ pub fn impact(group: Group, kind: &OperationKind, pods: &Pods) -> Impact {
         let lost = group
             .others()
             .filter(|other| other.node.as_deref() == Some(group.primary()));
-        let replicas = lost.filter(|assignment| view.is_replicated(assignment.volume.id));
-        let names = replicas.map(|assignment| assignment.volume.name());
+        let replicas = lost.filter(|found| view.is_replicated(found.volume.id));
+        let names = replicas.map(|found| found.volume.name());
         impact.remaining = names
             .filter(|name| !impact.replaced.contains(name))
             .collect();

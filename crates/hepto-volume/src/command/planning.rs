@@ -127,7 +127,10 @@ pub(super) fn plan_operation(
         objects: None,
         unready: readiness::count(unready),
         application: volumes[0].volume.application(),
-        volumes: volumes.iter().map(|volume| volume.volume.name()).collect(),
+        volumes: volumes
+            .iter()
+            .map(|assignment| assignment.volume.name())
+            .collect(),
         primary: group.primary().into(),
         target,
         backup_times,

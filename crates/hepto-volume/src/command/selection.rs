@@ -38,14 +38,14 @@ pub fn find_volume<'a>(view: &'a View, name: &str) -> Result<Option<&'a Assignme
 /// Returns the application that a namespace or a volume names.
 pub fn find_application(view: &View, name: &str) -> Result<String, Diagnostic> {
     let mut found = view.found.values().map(|found| &found.volume);
-    if view.records.contains_key(name) || found.clone().any(|found| found.application() == name) {
+    if view.records.contains_key(name) || found.clone().any(|volume| volume.application() == name) {
         return Ok(name.into());
     }
     match find_volume(view, name) {
         Ok(Some(assignment)) => Ok(assignment.volume.application()),
         Ok(None) => Ok(found
-            .find(|found| found.name() == name)
-            .map(|found| found.application())
+            .find(|volume| volume.name() == name)
+            .map(|volume| volume.application())
             .unwrap_or_default()),
         Err(error) if name.contains('/') => Err(error),
         Err(_) => Err(diagnostic!(E_VOLUME_UNKNOWN::namespace, name)),

@@ -32,7 +32,7 @@ pub fn submit_to(record: &mut Record, plan: &Plan, id: TaskId) -> Result<(), Dia
         record
             .volumes
             .get(id)
-            .map(|volume| &volume.assignment.primary)
+            .map(|entry| &entry.assignment.primary)
     };
     if plan
         .primaries

@@ -110,7 +110,7 @@ impl Peers {
                 ids.map(|id| (id, old.get(&id).copied().unwrap_or(sent)))
                     .collect()
             };
-            peer.unreadable_since = track(&peer.unreadable_since, |track| track.is_unreadable);
+            peer.unreadable_since = track(&peer.unreadable_since, |facts| facts.is_unreadable);
             peer.full_since = track(&peer.full_since, |facts| {
                 facts.is_full || facts.is_store_unavailable
             });

@@ -171,7 +171,10 @@ fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Opt
             volumes: &volumes,
         };
         let node = group.primary();
-        let names: Vec<_> = volumes.iter().map(|volume| volume.volume.name()).collect();
+        let names: Vec<_> = volumes
+            .iter()
+            .map(|assignment| assignment.volume.name())
+            .collect();
         let is_local = volumes.iter().any(|volume| volume.has_only_local_backups());
         let item = items
             .iter()

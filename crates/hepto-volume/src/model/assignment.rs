@@ -234,7 +234,7 @@ impl Assignment {
             .restore
             .iter()
             .flat_map(|restore| [&restore.node, &restore.from]);
-        let branches = self.diverged.iter().map(|diverged| &diverged.node);
+        let branches = self.diverged.iter().map(|branch| &branch.node);
         nodes.chain(restore).chain(branches).map(String::as_str)
     }
 }

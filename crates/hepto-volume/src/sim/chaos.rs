@@ -172,12 +172,7 @@ impl World {
             if let Some(command) = self.random_command(may_force) {
                 let delay = self.random.duration(Duration::ZERO..2 * SECOND);
                 let result = self.command(master, &command, delay);
-                self.log(|| {
-                    format!(
-                        "{command:?}: {:?}",
-                        result.map_err(|result| result.message())
-                    )
-                });
+                self.log(|| format!("{command:?}: {:?}", result.map_err(|error| error.message())));
             }
         }
     }

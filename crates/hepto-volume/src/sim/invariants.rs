@@ -59,7 +59,7 @@ impl Ledger {
     pub fn incarnation(&self, volume: VolumeId) -> u64 {
         self.volumes
             .get(&volume)
-            .map_or(0, |volume| volume.installed)
+            .map_or(0, |history| history.installed)
     }
 
     /// Records that data was destroyed by a fault.
@@ -185,7 +185,7 @@ impl World {
         }
         let disks = self.machines.iter().map(|machine| &machine.disks[&volume]);
         let mut snapshots = disks.flat_map(|disk| &disk.repository);
-        let is_backed_up = snapshots.any(|(_, snapshot)| snapshot.writes == data.writes);
+        let is_backed_up = snapshots.any(|(_, saved)| saved.writes == data.writes);
         assert!(
             is_backed_up || data.writes.is_empty(),
             "diverged data was deleted"
@@ -252,7 +252,7 @@ impl World {
                 ledger.relies_on_datastore = true;
             }
         }
-        let step = |assignment: &crate::model::Operation| (assignment.id, assignment.step);
+        let step = |operation: &crate::model::Operation| (operation.id, operation.step);
         let is_new_step = after.is_some_and(|operation| operation.step != Step::Start)
             && before.map(step) != after.map(step);
         self.log(|| {
@@ -304,10 +304,10 @@ impl World {
         let status = self.status();
         let mut problems = status.problems.iter();
         let mut disks = self.machines.iter().enumerate();
-        let is_tidy = disks.all(|(machine, other)| {
+        let is_tidy = disks.all(|(position, machine)| {
             let is_tidy =
-                |disk: &super::machine::Disk| disk.live.is_some() == (Some(machine) == primary);
-            other.disks.values().all(is_tidy)
+                |disk: &super::machine::Disk| disk.live.is_some() == (Some(position) == primary);
+            machine.disks.values().all(is_tidy)
         });
         is_tidy
             && self.are_standby_copies_current()

@@ -152,7 +152,7 @@ impl Machine {
         node.facts.disk_failures = self.disk_failures.clone();
         for (id, disk) in &self.disks {
             let of_kind = |kind| {
-                let snapshots = disk.repository.iter().rev().map(|repository| &repository.0);
+                let snapshots = disk.repository.iter().rev().map(|entry| &entry.0);
                 snapshots
                     .filter(move |snapshot| snapshot.kind == kind)
                     .cloned()
@@ -267,8 +267,7 @@ impl World {
         let is_usable = volume_ids().iter().all(|id| machine.is_usable(*id, now));
         // A kubelet is slow, so a deleted pod may run a little longer.
         if reaches_api && self.time >= machine.kubelet_stalled_until && self.random.percent(50) {
-            let is_own =
-                |node: &hepto_kube::storage::Pod| node.node.as_deref() == Some(NAMES[index]);
+            let is_own = |pod: &hepto_kube::storage::Pod| pod.node.as_deref() == Some(NAMES[index]);
             self.api
                 .data
                 .pod
@@ -402,7 +401,7 @@ impl World {
         }
         let now = self.now(index);
         let machine = &mut self.machines[index];
-        machine.jobs.retain(|job| *job != run);
+        machine.jobs.retain(|other| *other != run);
         machine.node.as_mut().unwrap().finished(job, result, now);
         self.refresh(index);
     }

@@ -333,7 +333,7 @@ impl<'a> Summary<'a> {
             diverged: assignment
                 .diverged
                 .iter()
-                .map(|diverged| diverged.node.clone())
+                .map(|branch| branch.node.clone())
                 .collect(),
             expires: retention::reported_expiry(peers, assignment, None),
         };

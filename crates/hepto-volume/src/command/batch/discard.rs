@@ -52,7 +52,10 @@ pub(super) fn plan(world: World, request: &Request) -> Vec<Item> {
                     .and(check_recovered(world, record, volumes))
                     .and(plan);
             }
-            let names = volumes.iter().map(|volume| volume.volume.name()).collect();
+            let names = volumes
+                .iter()
+                .map(|assignment| assignment.volume.name())
+                .collect();
             let mut item = Item::new(application, names, State::from_plan(plan));
             request.refresh(&mut item, record);
             items.push(item);

@@ -121,7 +121,9 @@ fn convert(world: World, request: &Request, placement: &evacuation::Item, pods: 
         let newcomers = volumes
             .iter()
             .filter(|volume| !request.concerns(record, volume));
-        item.newcomers = newcomers.map(|volume| volume.volume.name()).collect();
+        item.newcomers = newcomers
+            .map(|assignment| assignment.volume.name())
+            .collect();
     }
     item
 }
@@ -151,7 +153,7 @@ fn replicas(group: Group) -> State {
 /// Returns what an earlier run has left unfinished, even if the volumes have their new primary.
 fn unfinished(request: &Request, application: &str, record: &Record) -> Option<Item> {
     if let Some(operation) = request.running(record) {
-        let names = volumes_of(record, operation).map(|volume| volume.volume.name());
+        let names = volumes_of(record, operation).map(|assignment| assignment.volume.name());
         return Some(Item {
             target: operation
                 .kind
@@ -167,7 +169,9 @@ fn unfinished(request: &Request, application: &str, record: &Record) -> Option<I
     let displaced = record
         .assignments()
         .filter(|volume| record.is_displaced_from(volume.id(), &request.node));
-    let names: Vec<_> = displaced.map(|volume| volume.volume.name()).collect();
+    let names: Vec<_> = displaced
+        .map(|assignment| assignment.volume.name())
+        .collect();
     let state = State::Failed(unready(record, application)?);
     (!names.is_empty()).then(|| Item::new(application, names, state))
 }

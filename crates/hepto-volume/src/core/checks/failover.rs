@@ -152,7 +152,7 @@ impl<'a> Group<'a> {
                 |pair: &(&str, &Snapshot)| pair.0 == *node && pair.1.capture == first.capture;
             let parts = all
                 .iter()
-                .map(|(id, all)| Some((*id, all.iter().copied().find(is_part)?)));
+                .map(|(id, snapshots)| Some((*id, snapshots.iter().copied().find(is_part)?)));
             Some((first.age_key(), parts.collect::<Option<Points>>()?))
         });
         let mut captures: Vec<_> = complete.collect();
@@ -207,7 +207,7 @@ impl<'a> Group<'a> {
         let names: Vec<_> = self
             .volumes
             .iter()
-            .map(|volume| volume.volume.name())
+            .map(|assignment| assignment.volume.name())
             .collect();
         let volumes = names.join(", ");
         require(!points.is_empty(), || {
@@ -227,7 +227,7 @@ impl<'a> Group<'a> {
             point.is_none_or(|(_, snapshot)| !self.precedes_data(assignment, snapshot, is_empty))
         };
         self.check_each(
-            |point| force || has_data(point),
+            |assignment| force || has_data(assignment),
             |volume| diagnostic!(E_VOLUME_REFUSED::empty_backup, volume),
         )?;
         Ok(points)

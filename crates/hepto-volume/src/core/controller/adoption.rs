@@ -66,7 +66,7 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
             .record
             .volumes
             .get(&id)
-            .map(|volume| &volume.assignment)
+            .map(|entry| &entry.assignment)
         {
             Some(own) => reported.version >= own.version && reported.signature != own.signature,
             None => !reported.is_purged() && (report.holds_data || view.exists(id)),

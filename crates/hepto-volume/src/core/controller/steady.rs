@@ -65,7 +65,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
     };
     let is_known = |node: &str| world.peers.report(node).is_some() || world.is_lost(node);
     context.record.volumes.retain(|id, entry| {
-        let old = context.old.volumes.get(id).map(|volume| &volume.assignment);
+        let old = context.old.volumes.get(id).map(|stored| &stored.assignment);
         !old.is_some_and(|old| is_gone(old) && entry.assignment.participants().all(is_known))
     });
     publish_changes(context);

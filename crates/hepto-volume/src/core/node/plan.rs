@@ -143,7 +143,7 @@ impl Node {
             let Some(task) = &assignment.backup else {
                 continue;
             };
-            let done = entry.task(task.id).map(|task| &task.snapshots);
+            let done = entry.task(task.id).map(|state| &state.snapshots);
             for node in &task.nodes {
                 if done.is_none_or(|done| !done.contains_key(node)) {
                     let key = (task.id, task.kind, assignment.volume.application(), node);

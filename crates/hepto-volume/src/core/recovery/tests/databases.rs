@@ -325,8 +325,8 @@ fn replicas_have_no_lease_although_failover_is_automatic() {
     let mut fixture = fixture(&[("files", "doc", 1)]);
     fixture.annotate("failover", "automatic");
     let has_delay = |name| {
-        fixture.with_world(|fixture| {
-            fixture.view.found[&VolumeId::of_claim(name)]
+        fixture.with_world(|world| {
+            world.view.found[&VolumeId::of_claim(name)]
                 .policy
                 .failover_delay
                 .is_some()
