@@ -134,7 +134,12 @@ fn cached_overview_follows_commits_and_the_loss_of_the_repository() {
     let repository = cluster
         .path("happy", "backups")
         .join(cluster.assignment.id().to_string());
-    fs::remove_dir_all(repository).unwrap();
+    // The node still writes to the repository while it closes the session.
+    let [happy, _] = &nodes;
+    wait_until("the repository is removed", || {
+        let is_closed = happy.shared.state().sessions.is_empty();
+        is_closed && fs::remove_dir_all(&repository).is_ok()
+    });
     assert_eq!(count_indexes(&cluster), (0, 0));
     cluster.back_up(&BOTH, "happy", SnapshotKind::Regular);
     assert_eq!(count_indexes(&cluster), (1, 0));
