@@ -38,6 +38,7 @@ MONTH = 30 * 86_400
 STATUS_DELAY = 100
 SETTLE_POLL_INTERVAL = 10
 SUMMARY_INTERVAL = 15
+SCAN_INTERVAL = 60
 SETTLE_TIMEOUT = 900
 # The reports for `volume list` are a burst, after which the shaper sends probes.
 PROBE_DELAY = 10
@@ -262,6 +263,8 @@ class Benchmark(Runner):
             self._record(what, "not measured: some pods did not stop", is_met=False)
 
     def _measure_return(self) -> None:
+        # The last scan may have seen the sites that the plain start had stopped.
+        time.sleep(SCAN_INTERVAL)
         self.primary.machine.power_on()
         retry(lambda: self.primary.run("wait --for ready --timeout 10m"), interval=2)
         # A master retries an offline node every minute.
