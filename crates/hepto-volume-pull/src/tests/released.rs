@@ -1,7 +1,7 @@
 //! The pulled copies of earlier releases (`tests/released`) can be continued and restored.
 
 use hepto_restic::SnapshotPath;
-use hepto_tests::{releases_with, unpack};
+use hepto_tests::{RepositoryCopy, files_under, releases_with, unpack};
 use tempfile::TempDir;
 
 use super::*;
@@ -58,6 +58,21 @@ fn copy_of_a_release_is_verified_and_imported() {
 }
 
 #[test]
+fn password_file_of_a_release_opens_its_repository() {
+    for release in releases_with(ARCHIVE) {
+        let root = tempfile::tempdir().unwrap();
+        unpack(&release.join(ARCHIVE), root.path());
+        let files = files_under(root.path());
+        let config = files.iter().find(|path| path.ends_with("config")).unwrap();
+        let key = release.join("volumes/operator.key");
+        let copy = RepositoryCopy::new(config.parent().unwrap(), root.path(), &key);
+        let volume = copy.restore("latest", &root.path().join("restored"));
+        let post = fs::read_to_string(volume.unwrap().join("files/post"));
+        assert_eq!(post.unwrap(), "first\n");
+    }
+}
+
+#[test]
 fn directory_of_a_release_accepts_the_next_pull() {
     for root in archives() {
         let before = read_all(root.path());
@@ -82,7 +97,7 @@ fn manifest_of_a_release_lists_and_identifies_every_file() {
             continue;
         };
         let entries = crate::manifest::read(&copy).unwrap();
-        assert_eq!(entries.len() + 1, hepto_tests::files_under(&copy).len());
+        assert_eq!(entries.len() + 1, files_under(&copy).len());
         for entry in entries {
             let data = fs::read(copy.join(&entry.part).join(&entry.path)).unwrap();
             assert_eq!(entry.size, Some(data.len() as u64), "{entry:?}");
