@@ -149,8 +149,7 @@ if [ "$kind" = k3s ] && [ -z "${HEPTO_K3S_NEXT:-}" ]; then
     echo next >>"$HEPTO_K3S_NEXT"
 fi
 
-export HEPTO_OUTPUT=$built/result
-rm -rf "$HEPTO_OUTPUT"
+export HEPTO_OUTPUT=$images/result
 mkdir "$HEPTO_OUTPUT"
 # In one go: by themselves the programs would have fewer features of their dependencies, and be built again for the test.
 cargo build --workspace --bins --test cluster --locked
