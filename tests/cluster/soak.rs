@@ -1,5 +1,5 @@
 //! The lab of `make soak`: three homes behind NAT routers, DNS, a certificate authority and a
-//! visitor. The Python package in `soak/` runs the cluster in it.
+//! visitor. The Python package in `soak/` adds the disks and runs the cluster.
 
 use std::env;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const UPLOAD_MBITS: u32 = 20;
 
 /// [`ROWS_ENV`] selects the package's commands. With a FIFO, the cluster outlives a run.
 pub fn run(program: &str) {
-    let lab = Lab::new(program).with_disks();
+    let lab = Lab::new(program);
     let services = Services::start(&lab);
     let homes = Homes::new(&lab);
     let visitor = Visitor::new(&lab);
