@@ -83,10 +83,12 @@ fn pull_a_change(gitea: &mut Gitea, laptop: &Laptop) -> Result<u64> {
     ensure!(pull(laptop).code == 0);
     gitea.push("after-first-pull")?;
     let file = gitea.directory(FILES)?.join("upload");
-    let script = format!(
-        "head -c {CHANGE_BYTES} /dev/urandom >{file:?}; hepto-node volume backup blog; ls -l $(hepto-node master snapshot now)"
-    );
-    terminal::run(gitea.master(), &script)?;
+    // The master's home does not have the primary's disk.
+    let primary = gitea.cluster.node(&gitea.primary(FILES)?);
+    let write = format!("head -c {CHANGE_BYTES} /dev/urandom >{file:?}");
+    terminal::run(primary, &write)?;
+    let back_up = "hepto-node volume backup blog; ls -l $(hepto-node master snapshot now)";
+    terminal::run(gitea.master(), back_up)?;
     let before = received()?;
     ensure!(pull(laptop).code == 0);
     Ok(received()? - before)

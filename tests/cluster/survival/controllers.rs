@@ -93,15 +93,28 @@ fn deleted(git: &FromGit<'_>) -> Result<String> {
         application.delete_namespace()?;
         git.run("wait")
     })?;
-    let took = restore_recreated(application, &saved)?;
+    let took = restore_recreated(application, &saved, CommandSource::Guide)?;
     sleep(RECONCILIATIONS);
     git.run("wait")?;
     application.check(&saved)?;
     Ok(took)
 }
 
+/// Where a restore command is taken from.
+#[derive(Clone, Copy)]
+enum CommandSource {
+    /// The guide names the namespace.
+    Guide,
+    /// The error message names one claim, which selects its application.
+    Message,
+}
+
 /// Checks that the empty application is reported and not restored by mistake, and repairs it.
-fn restore_recreated(application: &Application<'_>, saved: &State) -> Result<String> {
+fn restore_recreated(
+    application: &Application<'_>,
+    saved: &State,
+    source: CommandSource,
+) -> Result<String> {
     let master = application.cluster.master();
     let claim = format!(
         "{}/{}",
@@ -111,14 +124,25 @@ fn restore_recreated(application: &Application<'_>, saved: &State) -> Result<Str
     application.back_up()?;
     let refusal = application.try_volume("restore", "")?;
     let refusal = refusal.require(1, &["E-VOLUME-AMBIGUOUS"])?;
-    let start = Instant::now();
-    let restore = guide::block("apps/gitops.md#get-the-data-back-into-an-empty-application");
     let advised = advised_command(&refusal, "hepto-node volume restore")?;
+    let namespace = application.kind.namespace;
+    let expected = application
+        .kind
+        .claims
+        .map(|name| format!("hepto-node volume restore {namespace}/{name} --before-deletion"));
     ensure!(
-        advised == restore.replace("blog", application.kind.namespace),
-        "the message and the guide differ: {advised}"
+        expected.contains(&advised.to_owned()),
+        "unexpected advice: {advised}"
     );
-    application.try_guide(&restore)?.require(0, &[])?;
+    let command = match source {
+        CommandSource::Guide => {
+            guide::block("apps/gitops.md#get-the-data-back-into-an-empty-application")
+                .replace("blog", namespace)
+        }
+        CommandSource::Message => advised.to_owned(),
+    };
+    let start = Instant::now();
+    terminal::run(master, &command)?;
     let took = seconds_since(start);
     application.check_items(saved)?;
     eventually(|| {
@@ -168,7 +192,7 @@ pub fn reinstalled(application: &Application<'_>) -> Result<String> {
     application.script("uninstall")?;
     application.kubectl("delete pvc --all")?;
     application.on_first_primary(|| application.script("deploy"))?;
-    let took = restore_recreated(application, &saved)?;
+    let took = restore_recreated(application, &saved, CommandSource::Message)?;
     application.script("upgrade")?;
     application.check_items(&saved)?;
     Ok(took)
