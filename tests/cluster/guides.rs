@@ -1,9 +1,13 @@
-//! Runs the procedures of `docs/apps`, `docs/backups` and `docs/recover` from their Markdown.
+//! Runs the procedures of the guides from their Markdown.
 //!
 //! Only the examples of names, paths and times are replaced. A procedure whose situation another
 //! test already causes runs there: search for `guide::`.
 
 pub mod applications;
+pub mod departure;
+pub mod disks;
+pub mod keys;
+mod machines;
 pub mod recovery;
 
 use anyhow::Result;

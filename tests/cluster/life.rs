@@ -10,7 +10,7 @@ mod masters;
 mod site;
 mod storage;
 mod theft;
-mod world;
+pub mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};

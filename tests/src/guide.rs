@@ -14,9 +14,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 /// If the section does not exist, or has no such block.
 #[must_use]
 pub fn all_blocks(section: &str) -> Vec<String> {
-    let (page, anchor) = section.split_once('#').expect("PAGE#ANCHOR");
-    let text = fs::read_to_string(format!("{DOCS}/{page}"))
-        .unwrap_or_else(|error| panic!("{page}: {error}"));
+    let (text, anchor) = read_page(section);
     let mut blocks = Vec::new();
     let mut is_selected = false;
     let mut lines = text.lines();
@@ -62,6 +60,31 @@ pub fn command(section: &str, marker: &str) -> String {
     let line = code.lines().find(|line| line.contains(marker));
     line.unwrap_or_else(|| panic!("{section} has no command with {marker:?}"))
         .to_owned()
+}
+
+/// Returns the first inline code of a section's prose and tables that contains `marker`.
+///
+/// # Panics
+/// If there is none.
+#[must_use]
+pub fn inline(section: &str, marker: &str) -> String {
+    let (text, anchor) = read_page(section);
+    text.lines()
+        .skip_while(|line| !line.starts_with('#') || anchor_of(line) != anchor)
+        .skip(1)
+        .take_while(|line| !line.starts_with('#'))
+        .flat_map(|line| line.split('`').skip(1).step_by(2))
+        .find(|code| code.contains(marker))
+        .unwrap_or_else(|| panic!("{section} has no inline code with {marker:?}"))
+        .to_owned()
+}
+
+/// Returns the text of a section's page, and the section's anchor.
+fn read_page(section: &str) -> (String, &str) {
+    let (page, anchor) = section.split_once('#').expect("PAGE#ANCHOR");
+    let text = fs::read_to_string(format!("{DOCS}/{page}"))
+        .unwrap_or_else(|error| panic!("{page}: {error}"));
+    (text, anchor)
 }
 
 fn anchor_of(heading: &str) -> String {

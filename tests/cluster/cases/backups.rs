@@ -121,6 +121,29 @@ fn recovery_guides_with_gitea() {
 }
 
 #[test]
+fn key_guides_with_gitea() {
+    run(
+        "The guides for lost and leaked keys",
+        TEST_TIMEOUT,
+        guides::keys::check,
+    );
+}
+
+#[test]
+fn disk_guides_with_gitea() {
+    run("The guides for disks", TEST_TIMEOUT, guides::disks::check);
+}
+
+#[test]
+fn departure_guides_with_gitea() {
+    run(
+        "The guides for departing nodes",
+        TEST_TIMEOUT,
+        guides::departure::check,
+    );
+}
+
+#[test]
 fn volume_incidents_with_gitea() {
     run(
         "Mistakes and faults with Gitea and PostgreSQL",
