@@ -115,7 +115,7 @@ test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus
 test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); ONLY=name selects tests
 	@scripts/cluster.sh ingress $(ONLY)
 
-soak: toolchain ## Gitea under random, overlapping faults (root); SEED=1 TIME=2h MASTERS=3 select a run; see tests/cluster/soak
+soak: toolchain ## Gitea under random, overlapping faults (root); SEED=1 TIME=2h MASTERS=3 APPLICATIONS=10 DISKS=rotating select a run; see tests/cluster/soak
 	@scripts/cluster.sh soak
 
 test-notify: toolchain ## Test notifications against real SMTP, Matrix and ntfy servers (root)

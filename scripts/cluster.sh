@@ -72,8 +72,9 @@ fi
 programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go zstd:zstd)
 [ -z "${HEPTO_ARGO:-}" ] || programs+=(redis-server:redis-server)
 [ "$kind" != disks ] || programs+=(pg_ctlcluster:postgresql)
+has_rotating_disks() { [[ $kind == disks || ($kind == soak && ${DISKS:-} == rotating) ]]; }
 # This package has no program to look for.
-[ "$kind" != disks ] || [ -d /usr/include/fuse3 ] || programs+=(libfuse3-dev:libfuse3-dev)
+! has_rotating_disks || [ -d /usr/include/fuse3 ] || programs+=(libfuse3-dev:libfuse3-dev)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != soak ] || programs+=(pg_ctlcluster:postgresql git:git mke2fs:e2fsprogs)
 [[ ! $kind =~ ingress|soak ]] ||
@@ -117,7 +118,7 @@ if [ "$kind" = k3s ]; then
         tests/cluster/postgresql/images.sh "$HEPTO_CNPG/manager" "$HEPTO_CNPG_IMAGES"
     fi
 fi
-if [ "$kind" = disks ]; then
+if has_rotating_disks; then
     export HEPTO_ROTATING_DISK=$built/rotating-disk
     gcc -O2 -I/usr/include/fuse3 -o "$HEPTO_ROTATING_DISK" tests/cluster/disk_benchmark/rotating-disk.c -lfuse3
 fi

@@ -16,6 +16,7 @@ from soak import alerts, checker, growth, history, safety, schedule, settings, t
 END = 2400
 # The backup is from second 60.
 FAILOVER = "They start from their newest backup, of 1970-01-01T00:01:00Z (6 min ago). Later writes are MISSING there"
+NOTIFICATION = "forge has failed over from venus to mars, which started from the backup of 1970-01-01T00:01:00Z; later writes"
 RESTORE = "forge/data: backup 3f9a1c2e of 1970-01-01T00:01:00Z (1 min ago)\n  older: 0a1b2c3d of 1970-01-01T00:00:01Z"
 
 
@@ -108,7 +109,7 @@ class CheckerTest(unittest.TestCase):
         self.assert_violates("writes", "writers")
 
     def test_notification_announces_a_loss_but_allows_no_second_writer(self) -> None:
-        self.scenario.command = {"type": "notification", "time": 500, "text": FAILOVER}
+        self.scenario.command = {"type": "notification", "time": 500, "text": NOTIFICATION}
         self.assert_violates("writers")
 
     def test_old_primary_keeps_running_after_it_reconnects(self) -> None:
@@ -152,7 +153,7 @@ class CheckerTest(unittest.TestCase):
 
     def test_site_has_five_minutes_after_an_automatic_failover_is_due(self) -> None:
         self.scenario.settings = {"masters": 3, "failover": "automatic"}
-        self.scenario.command = {"type": "notification", "time": 500, "text": FAILOVER}
+        self.scenario.command = {"type": "notification", "time": 500, "text": NOTIFICATION}
         self.scenario.writers = {1: ["venus"], 200: [], 440: ["mars"]}
         self.scenario.down.update(range(460, 580))
         self.assert_violates()
@@ -245,7 +246,8 @@ class ScheduleTest(unittest.TestCase):
         self.assertEqual(schedule.parse(",".join("+".join(map(str, episode)) for episode in first)), first)
 
     def test_invalid_variable_is_named(self) -> None:
-        for name, value in {"SEED": "x", "TIME": "10", "MASTERS": "2", "FAILOVER": "on", "FAULTS": "move:moon"}.items():
+        invalid = {"SEED": "x", "TIME": "10", "MASTERS": "2", "FAILOVER": "on", "FAULTS": "move:moon"}
+        for name, value in (invalid | {"APPLICATIONS": "0", "DISKS": "tape"}).items():
             with self.assertRaisesRegex(ValueError, name):
                 settings.Settings({"SEED": "1", "HEPTO_OUTPUT": "/output", name: value})
 
@@ -257,7 +259,7 @@ class AlertsTest(unittest.TestCase):
             ("W-NOTIFY-OFFLINE.node", "venus", [None]),
             ("W-NOTIFY-OFFLINE.applications", "venus", ["volume failover blog", "volume failover forge"]),
             ("W-NOTIFY-OFFLINE.replicas", "venus", [None]),
-            ("W-NOTIFY-OFFLINE.only_master", "venus", ["takeover --identity operator.key"]),
+            ("W-NOTIFY-OFFLINE.only_master", "venus", ["master takeover --identity operator.key"]),
             ("W-VOLUME-DIVERGED", None, ["volume discard {selector}"]),
             # A restore would roll back a replicated database.
             ("W-VOLUME-MISSING", None, ["volume failover {volume}"]),

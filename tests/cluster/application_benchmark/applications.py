@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import re
 from functools import cached_property
 from pathlib import Path
 
@@ -32,9 +31,7 @@ class Applications:
 
     @cached_property
     def _image(self) -> str:
-        """k3s's archives include the provisioner's BusyBox."""
-        config = json.loads(self.master.kubectl("-n kube-system get configmap local-path-config -o json"))
-        return re.findall(r'image: "?([^"\s]+)', config["data"]["helperPod.yaml"])[0]
+        return manifests.busybox_image(self.master.kubectl)
 
     def _apply(self, objects: list[dict]) -> None:
         text = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})

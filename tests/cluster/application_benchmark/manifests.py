@@ -1,5 +1,9 @@
 """A small website with two claims, and custom kinds such as operators install."""
 
+import json
+import re
+from collections.abc import Callable, Sequence
+
 CLAIMS = ("data", "files")
 LOG = "log"
 PORT = 8080
@@ -14,6 +18,16 @@ while :; do sleep 60 & wait $!; date >>/data/{LOG}; done"""
 DATA_BYTES = 2_000_000
 LABELS = {"app": "site"}
 SELECTOR = "app=site"
+
+
+def host(namespace: str) -> str:
+    return f"{namespace}.example.org"
+
+
+def busybox_image(kubectl: Callable[[str], str]) -> str:
+    """k3s's archives include the provisioner's BusyBox."""
+    config = json.loads(kubectl("-n kube-system get configmap local-path-config -o json"))
+    return re.findall(r'image: "?([^"\s]+)', config["data"]["helperPod.yaml"])[0]
 
 
 def manifest(api_version: str, kind: str, namespace: str, name: str = "site", **fields: object) -> dict:
@@ -45,14 +59,14 @@ def claim(namespace: str, name: str, node: str) -> dict:
     return result
 
 
-def prerequisites(namespace: str, node: str) -> list[dict]:
+def prerequisites(namespace: str, node: str, claims: Sequence[str] = CLAIMS) -> list[dict]:
     """Returns all objects but the Deployment. Backups are disabled, so that the first one is not empty."""
     metadata = {"name": namespace, "labels": LABELS, "annotations": {"hepto-node/backup": "false"}}
     path = {"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "site", "port": {"number": PORT}}}}
-    rule = {"host": f"{namespace}.example.org", "http": {"paths": [path]}}
+    rule = {"host": host(namespace), "http": {"paths": [path]}}
     return [
         {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata},
-        *(claim(namespace, name, node) for name in CLAIMS),
+        *(claim(namespace, name, node) for name in claims),
         manifest("v1", "ConfigMap", namespace, data={"TITLE": namespace}),
         manifest("v1", "Secret", namespace, stringData={"PASSWORD": "test-password"}),
         manifest("v1", "Service", namespace, spec={"selector": LABELS, "ports": [{"port": PORT}]}),
@@ -60,17 +74,17 @@ def prerequisites(namespace: str, node: str) -> list[dict]:
     ]
 
 
-def deployment(namespace: str, image: str, replicas: int) -> dict:
+def deployment(namespace: str, image: str, replicas: int, script: str = SCRIPT, claims: Sequence[str] = CLAIMS) -> dict:
     container = {
         "name": "site",
         "image": image,
-        "command": ["sh", "-ec", SCRIPT],
+        "command": ["sh", "-ec", script],
         "envFrom": [{"configMapRef": {"name": "site"}}, {"secretRef": {"name": "site"}}],
         "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}},
         "startupProbe": {"tcpSocket": {"port": PORT}, "periodSeconds": 1, "failureThreshold": 300},
-        "volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in CLAIMS],
+        "volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in claims],
     }
-    volumes = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in CLAIMS]
+    volumes = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in claims]
     template = {"metadata": {"labels": LABELS}, "spec": {"containers": [container], "volumes": volumes}}
     spec = {"replicas": replicas, "strategy": {"type": "Recreate"}, "selector": {"matchLabels": LABELS}, "template": template}
     return manifest("apps/v1", "Deployment", namespace, spec=spec)

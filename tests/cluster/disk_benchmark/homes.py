@@ -2,8 +2,6 @@
 
 import os
 import re
-import subprocess
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -18,9 +16,6 @@ SECTOR_BYTES = 512
 # Fields of /sys/block/DEVICE/stat; see block/stat.rst in the kernel documentation.
 SECTORS_READ = 2
 SECTORS_WRITTEN = 6
-# The kernel's latency target for writeback throttling on rotating disks. A loop device has that of an SSD.
-ROTATING_WBT_MICROSECONDS = 75_000
-DEFAULT_WBT = -1
 
 
 class Homes(Cluster):
@@ -43,22 +38,12 @@ class Homes(Cluster):
     def create_disks(self) -> None:
         self.no_delay_file.touch()
         for disk in (disk for node in self.nodes for disk in node.machine.disks):
-            model = disk.path.with_suffix(".img")
-            model.touch()
-            with tempfile.NamedTemporaryFile(dir=self.settings.output) as image:
-                image.truncate(DISK_BYTES)
-                # A real disk does not wait for a CPU.
-                subprocess.run(
-                    ["nice", "-n", "-15", os.environ["HEPTO_ROTATING_DISK"], image.name, model, self.no_delay_file], check=True
-                )
-            disk.format(model)
-            set_writeback_latency(disk, ROTATING_WBT_MICROSECONDS)
+            disk.create_rotating(DISK_BYTES, self.settings.output, self.no_delay_file)
 
     def stop(self) -> None:
         for node in self.nodes:
             for disk in node.machine.disks:
-                # A loop device keeps this setting for its next user.
-                set_writeback_latency(disk, DEFAULT_WBT)
+                disk.reset_writeback_latency()
         super().stop()
 
     def _configure(self, node: Node) -> None:
@@ -67,12 +52,6 @@ class Homes(Cluster):
         text = re.sub(r"^memory = .*\n", "", node.config.read_text(), flags=re.MULTILINE)
         before, _, after = text.partition("\n[limits]\n")
         node.config.write_text(f"{before}\n[limits]\n{limit}\n{after}")
-
-
-def set_writeback_latency(disk: Disk, microseconds: int) -> None:
-    setting = Path("/sys/block", disk.device().name, "queue/wbt_lat_usec")
-    if setting.exists():
-        setting.write_text(str(microseconds))
 
 
 def transferred_bytes(node: Node, field: int) -> int:

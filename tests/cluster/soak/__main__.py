@@ -12,7 +12,7 @@ from .processes import StepError
 from .run import Run
 from .settings import Settings
 
-DIAGNOSTICS = ["cluster status", "volume list", "ingress status", "kubectl get nodes,pods -A -o wide", "kubectl events -A"]
+DIAGNOSTICS = ["cluster status --all", "volume list", "ingress status", "kubectl get nodes,pods -A -o wide", "kubectl events -A"]
 
 
 def check(path: Path) -> int:
@@ -26,7 +26,8 @@ def check(path: Path) -> int:
 
 
 def plan(settings: Settings) -> None:
-    print(f"SEED={settings.seed} MASTERS={settings.masters}; the first episodes:")
+    variables = f"SEED={settings.seed} MASTERS={settings.masters} APPLICATIONS={len(settings.sites) + 1} DISKS={settings.disks}"
+    print(f"{variables}; the first episodes:")
     for episode in islice(settings.episodes or schedule.episodes(settings.seed, bool(settings.released)), 10):
         print("  " + "+".join(map(str, episode)))
 
@@ -46,8 +47,11 @@ def stop(lab: Lab) -> None:
         texts = [f"# {script}\n{master.machine.try_run(script, timeout=30).text}" for script in scripts]
         (lab.settings.output / "final-state.txt").write_text("\n".join(texts), encoding="utf-8")
     for machine in lab.machines.values():
-        machine.save_logs()
-        machine.power_off()
+        # The set-up may have failed before this disk.
+        if machine.storage.path.is_mount():
+            machine.storage.reset_writeback_latency()
+            machine.save_logs()
+            machine.power_off()
 
 
 def main() -> int:

@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from . import alerts
 from .alerts import Alert
+from .announcements import is_takeover
 from .history import Recorder
 from .lab import WEBHOOK, Lab
 from .machine import Node
@@ -38,6 +39,8 @@ class Administrator:
     def __init__(self, lab: Lab, recorder: Recorder) -> None:
         self.lab, self.recorder = lab, recorder
         self.pending: list[Alert] = []
+        # These wait for their node to return.
+        self.deferred: list[Alert] = []
         # Destroyed nodes whose notification has not been handled yet.
         self.destroyed: set[str] = set()
         self.flapping: set[str] = set()
@@ -60,18 +63,28 @@ class Administrator:
         self.pending += sorted(alerts.parse(message), key=lambda alert: "takeover" not in (alert.repair or ""))
 
     def handle_alerts(self) -> None:
+        for alert in [alert for alert in self.deferred if not self._must_wait(alert)]:
+            self.deferred.remove(alert)
+            self.pending.append(alert)
         while self.pending:
             alert = self.pending[0]
             if alert.repair:
-                self._repair(alert.repair, alert.offline_node)
+                self._repair(alert, alert.repair)
             if alert.offline_node:
                 self.destroyed.discard(alert.offline_node)
                 if alert.is_flapping:
                     self.flapping.add(alert.offline_node)
             self.pending.pop(0)
 
-    def _repair(self, command: str, offline_node: str | None) -> None:
+    def _must_wait(self, alert: Alert) -> bool:
+        return alert.returning_node is not None and not self.lab.is_in_service(alert.returning_node)
+
+    def _repair(self, alert: Alert, command: str) -> None:
+        offline_node = alert.offline_node
         for attempt in range(1, MAX_ATTEMPTS + 1):
+            if self._must_wait(alert):
+                self.deferred.append(alert)
+                return
             # No suitable node may be online.
             with suppress(StepError):
                 result = self._attempt(command, offline_node)
@@ -82,9 +95,9 @@ class Administrator:
             time.sleep(RETRY_INTERVAL)
 
     def _attempt(self, command: str, offline_node: str | None) -> Result | None:
-        if command.startswith("takeover"):
+        if is_takeover(command):
             return self._take_over(command, offline_node) if offline_node and offline_node in self.destroyed else None
-        if any(node.name == offline_node for node in self.lab.online_nodes()):
+        if offline_node and self.lab.is_in_service(offline_node):
             return None
         return run_command(self.recorder, self.lab.master(), command, offline_node)
 

@@ -1,10 +1,11 @@
-"""The rules about outages: the site recovers in time, and `cluster status --check` agrees with the visitor."""
+"""The rules about outages: each application recovers in time, and `cluster status --check` agrees with the visitor."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import groupby
 
+from . import applications
+from .announcements import affects
 from .history import Event, clock, faults, select
-from .safety import REPLICATED
 
 Interval = tuple[float, float]
 RECOVERY_TIMEOUT = 300
@@ -29,6 +30,8 @@ CRASH_LOOP_TIMEOUT = 720
 # A backup on a full disk is a live copy, and is reported until the next one. The replicated database has the default interval.
 LIVE_COPY = {"W-BACKUP-LIVE", "W-VOLUME-DEGRADED"}
 LIVE_COPY_TIMEOUT = 900
+# Such a problem concerns only the applications that it names.
+APPLICATION_CODES = ("W-SITE-", "W-WORKLOAD-", "W-VOLUME-", "W-BACKUP-", "W-OBJECTS", "W-DATABASE-")
 
 
 def merge(intervals: list[Interval]) -> list[Interval]:
@@ -49,21 +52,17 @@ def streaks(events: list[Event], predicate: Callable[[Event], bool]) -> list[lis
     return [list(group) for matches, group in groupby(events, predicate) if matches]
 
 
-def outages(events: list[Event], stores: Iterable[str] = ()) -> list[Interval]:
-    """Returns when one of `stores`, by default of all, refused writes. A successful read ends no outage."""
+def outages(events: list[Event], application: str) -> list[Interval]:
+    """Returns when one of its stores refused writes. A successful read ends no outage."""
     found: list[Interval] = []
-    for store in stores or events[0]["stores"]:
+    for store in (store for store in events[0]["stores"] if applications.owner(store) == application):
         requests = [event for event in events if event.get("store") == store and (event["type"] == "write" or not event["ok"])]
         found += [(failed[0]["start"], failed[-1]["time"]) for failed in streaks(requests, lambda request: not request["ok"])]
     return merge(found)
 
 
 def outages_by_application(events: list[Event]) -> dict[str, list[Interval]]:
-    stores = events[0]["stores"]
-    found = {"Gitea": outages(events, [store for store in stores if store != REPLICATED])}
-    if REPLICATED in stores:
-        found["CloudNativePG"] = outages(events, [REPLICATED])
-    return found
+    return {application: outages(events, application) for application in applications.in_history(events)}
 
 
 def failover_due(events: list[Event], fault: Event) -> float:
@@ -81,16 +80,25 @@ def is_repair(command: Event, fault: Event) -> bool:
     return is_disk_repair or command["repairs"] in fault["nodes"]
 
 
-def disturbances(events: list[Event]) -> list[Interval]:
-    """Returns when the site may be down. A repair ends a fault's excuse, until the machine returns.
+def may_stop_pods(command: Event) -> bool:
+    # A failback consists of moves, which stop the pods even if they fail.
+    if command["command"].startswith("volume failback"):
+        return True
+    return command["code"] == 0 and not command["command"].startswith("volume discard")
+
+
+def disturbances(events: list[Event], application: str) -> list[Interval]:
+    """Returns when the application may be down. A repair ends a fault's excuse, until the machine returns.
 
     An automatic failover counts as a repair at the time when it is due, whether or not it happens.
     """
     is_automatic = events[0]["failover"] == "automatic" and events[0]["masters"] > 1
-    commands = [command for command in select(events, "command", code=0) if not command["command"].startswith("volume discard")]
+    commands = list(filter(may_stop_pods, select(events, "command")))
     commands = [command | {"time": min(command["time"], command["start"] + COMMAND_TIMEOUT)} for command in commands]
-    found = [(command["start"], command["time"]) for command in commands]
+    found = [(command["start"], command["time"]) for command in commands if affects(command, application)]
     for fault in faults(events):
+        if fault.get("applications") and application not in fault["applications"]:
+            continue
         start, end = fault["time"], fault["end"]
         if fault["kind"] in COMMAND_FAULTS:
             end = min(end, start + COMMAND_TIMEOUT)
@@ -103,11 +111,12 @@ def disturbances(events: list[Event]) -> list[Interval]:
 
 
 def check_recovery(events: list[Event]) -> Iterator[tuple[float, str]]:
-    allowed = disturbances(events)
-    for start, end in outages(events):
-        # A request that fails may have started just before the fault.
-        if end - start > MIN_OUTAGE and not any(first - MIN_OUTAGE <= start and end <= last for first, last in allowed):
-            yield start, f"the site is down until {clock(end)}, more than {RECOVERY_TIMEOUT} s after any fault or repair"
+    for application, down in outages_by_application(events).items():
+        allowed = disturbances(events, application)
+        for start, end in down:
+            # A request that fails may have started just before the fault.
+            if end - start > MIN_OUTAGE and not any(first - MIN_OUTAGE <= start and end <= last for first, last in allowed):
+                yield start, f"{application} is down until {clock(end)}, more than {RECOVERY_TIMEOUT} s after any fault or repair"
 
 
 def reports_health(status: Event) -> bool:
@@ -122,9 +131,39 @@ def reports_only_live_copies(status: Event) -> bool:
     return all("live copy" in message for message in problems["W-VOLUME-DEGRADED"].split("\n"))
 
 
+def subjects(status: Event) -> list[set[str]]:
+    """Returns the applications of each current problem. One without any may concern them all."""
+    return [
+        applications.named_in(message) if code.startswith(APPLICATION_CODES) else set()
+        for code, messages in status["problems"].items()
+        if code not in AFTERMATH
+        for message in messages.split("\n")
+    ]
+
+
+def reports_outage(status: Event, application: str) -> bool:
+    if status["code"] != 5:
+        return bool(status["code"])
+    return any(not names or application in names for names in subjects(status))
+
+
 def check_status(events: list[Event]) -> Iterator[tuple[float, str]]:
-    down, samples = outages(events), select(events, "status")
-    excused = down + disturbances(events) + [(fault["time"], fault["end"]) for fault in faults(events)]
+    for application in applications.in_history(events):
+        yield from missed_outages(events, application)
+    yield from false_alarms(events)
+
+
+def missed_outages(events: list[Event], application: str) -> Iterator[tuple[float, str]]:
+    down = outages(events, application)
+    samples = select(events, "status")
+    for streak in streaks(samples, lambda status: contains(down, status["time"]) and not reports_outage(status, application)):
+        if streak[-1]["time"] - streak[0]["time"] > STATUS_LAG:
+            yield streak[0]["time"], f"{application} is down, but the status does not report it until {clock(streak[-1]['time'])}"
+
+
+def false_alarms(events: list[Event]) -> Iterator[tuple[float, str]]:
+    during_faults = [(fault["time"], fault["end"]) for fault in faults(events)]
+    excuses = {name: down + disturbances(events, name) + during_faults for name, down in outages_by_application(events).items()}
     after_faults = [(fault["time"], fault["end"] + CRASH_LOOP_TIMEOUT) for fault in faults(events)]
     full_disks = [fault for fault in faults(events) if fault["kind"] == "full-disk"]
     after_full_disks = [(fault["time"], fault["end"] + LIVE_COPY_TIMEOUT) for fault in full_disks]
@@ -135,15 +174,15 @@ def check_status(events: list[Event]) -> Iterator[tuple[float, str]]:
             return False
         if reports_only_live_copies(status) and contains(after_full_disks, status["time"]):
             return False
-        return not reports_health(status) and not contains(excused, status["time"])
+        excused = {name for name, intervals in excuses.items() if contains(intervals, status["time"])}
+        if not excused:
+            return not reports_health(status)
+        return any(names and not names & excused for names in subjects(status))
 
-    for streak in streaks(samples, lambda status: reports_health(status) and contains(down, status["time"])):
-        if streak[-1]["time"] - streak[0]["time"] > STATUS_LAG:
-            yield streak[0]["time"], f"the status reports no outage until {clock(streak[-1]['time'])}, but the site is down"
-    for streak in streaks(samples, is_false_alarm):
+    for streak in streaks(select(events, "status"), is_false_alarm):
         last = streak[-1]
         if last["time"] - streak[0]["time"] > STATUS_LAG:
             yield (
                 streak[0]["time"],
-                f"the site is up and all faults have ended, but --check exits with {last['code']}: {last['problems']}",
+                f"no outage or fault explains that --check exits with {last['code']}: {last['problems']}",
             )

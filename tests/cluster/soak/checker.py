@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from . import availability, growth, safety
+from . import applications, availability, growth, safety
 from .history import Event, clock, faults, select
 
 
@@ -22,8 +22,9 @@ def check_completeness(events: list[Event]) -> Iterator[tuple[float, str]]:
     for event_type in ("fault", "status", "resources", "end"):
         if not select(events, event_type):
             yield end, f"the history has no {event_type} event"
-    if not any(event["homes"] for event in select(events, "writers")):
-        yield end, "no writer was observed"
+    for application in applications.with_one_writer(events):
+        if not any(period["homes"] for period in safety.writer_periods(events, application)):
+            yield end, f"{application}: no writer was observed"
     for store in events[0]["stores"]:
         requests = [event["type"] for event in events if event.get("store") == store and event["ok"]]
         if "write" not in requests or requests[-1] != "read":
@@ -56,6 +57,8 @@ def report(events: list[Event], violations: list[Violation]) -> str:
     kinds, loads = Counter(fault["kind"] for fault in faults(events)), select(events, "load")
     rows = {
         "faults": ", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())),
+        "applications": len(applications.in_history(events)),
+        "disks": events[0].get("disks", "plain"),
         "Gitea is deployed by": "Flux" if events[0]["flux"] else "kubectl",
         "confirmed writes": ", ".join(
             f"{len(select(events, 'write', ok=True, store=store))} {store}" for store in events[0]["stores"]
@@ -64,7 +67,8 @@ def report(events: list[Event], violations: list[Violation]) -> str:
         "notifications": len(select(events, "notification")),
         "commands": f"{len(select(events, 'command'))}, of which {len(select(events, 'command', code=0))} succeeded",
     }
-    for name, intervals in availability.outages_by_application(events).items():
+    for application, intervals in availability.outages_by_application(events).items():
+        name = applications.label(application)
         outages = [end - start for start, end in intervals]
         rows[f"outages of {name}"] = f"{len(outages)}, {sum(outages):.0f} s in total, the longest {max(outages, default=0):.0f} s"
     for metric in growth.BOUNDS:

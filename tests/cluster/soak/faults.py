@@ -3,12 +3,14 @@
 import itertools
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 
-from . import alerts, processes, provision
+from . import processes, provision
 from .administrator import Administrator, run_command
+from .applications import CLOUDNATIVE_PG, GITEA
 from .history import Recorder, log
-from .lab import NAMESPACE, PUBLIC_HOMES, Lab
+from .lab import PUBLIC_HOMES, Lab
 from .machine import Machine, Node
 from .observers import Observers
 from .processes import require, retry
@@ -30,6 +32,8 @@ class Injector:
         self.lab, self.recorder, self.observers, self.administrator = lab, recorder, observers, administrator
         self.is_site_up = is_site_up
         self.ids = itertools.count(1)
+        # In the order in which they are moved or restored.
+        self.sites = list(lab.settings.sites)
 
     def inject(self, fault: Fault) -> None:
         """Returns when the fault has ended."""
@@ -44,13 +48,14 @@ class Injector:
             fault = Fault("power-cut", fault.target, LONG[0])
         with machine.power_lock if fault.kind in ("power-cut", "read-only-disk", "destroy", "upgrade") else nullcontext():
             fault_id = next(self.ids)
-            self.recorder.record("fault", id=fault_id, kind=fault.kind, home=machine.home, nodes=nodes)
-            self._apply(fault, machine)
+            applications = self._select_applications(fault, machine)
+            self.recorder.record("fault", id=fault_id, kind=fault.kind, home=machine.home, nodes=nodes, applications=applications)
+            self._apply(fault, machine, applications)
             self.recorder.record("fault-end", id=fault_id)
 
     def _select_machine(self, fault: Fault) -> Machine | None:
         """Returns the target, or else the next machine to which the fault applies."""
-        primary = HOMES.index(self.observers.primary)
+        primary = HOMES.index(self.observers.primaries[GITEA])
         master = next((HOMES.index(node.machine.home) for node in self.lab.nodes() if node.is_master()), 0)
         roles = {"primary": primary, "standby": primary + 1, "master": master}
         first = roles[fault.target] if fault.target in roles else HOMES.index(fault.target)
@@ -64,7 +69,25 @@ class Injector:
 
         return next(filter(applies, (self.lab.machines[home] for home in HOMES[first:] + HOMES[:first])), None)
 
-    def _apply(self, fault: Fault, machine: Machine) -> None:
+    def _select_applications(self, fault: Fault, machine: Machine) -> list[str]:
+        """Returns the only applications that the fault may stop, or none if it may stop any."""
+        if fault.kind == "kill-database":
+            return [GITEA, CLOUDNATIVE_PG]
+        if fault.kind not in ("move", "restore", "planted-bug"):
+            return []
+        selected = [site for site in self.sites if fault.kind != "move" or self.observers.primaries[site] != machine.home][:1]
+        self.sites.sort(key=lambda site: site in selected)
+        return [GITEA, *selected]
+
+    def _operate(self, kind: str, machine: Machine, application: str) -> None:
+        if kind == "planted-bug":
+            # To the checker, this is a rollback that nothing has announced.
+            provision.run_on_master(self.lab, f"volume restore {application} --yes")
+        else:
+            target = f" {machine.nodes()[-1].name}" if kind == "move" else ""
+            run_command(self.recorder, retry(self.lab.master), f"volume {kind} {application}{target}")
+
+    def _apply(self, fault: Fault, machine: Machine, applications: list[str]) -> None:
         match fault.kind:
             case "power-cut":
                 machine.power_off()
@@ -87,13 +110,9 @@ class Injector:
                 self._destroy(machine)
             case "upgrade":
                 provision.upgrade(self.lab, machine)
-            case "move":
-                run_command(self.recorder, retry(self.lab.master), f"volume move {NAMESPACE} {machine.nodes()[-1].name}")
-            case "restore":
-                run_command(self.recorder, retry(self.lab.master), f"volume restore {NAMESPACE}")
-            case "planted-bug":
-                # To the checker, this is a rollback that nothing has announced.
-                retry(lambda: self.lab.master().run(f"volume restore {NAMESPACE} --yes"))
+            case "move" | "restore" | "planted-bug":
+                with ThreadPoolExecutor() as pool:
+                    list(pool.map(lambda application: self._operate(fault.kind, machine, application), applications))
             case _:
                 processes.kill(pid for node in machine.nodes() for pid in VICTIMS[fault.kind](node))
                 time.sleep(1)
@@ -104,8 +123,6 @@ class Injector:
     def _destroy(self, machine: Machine) -> None:
         nodes, destroyed = machine.nodes(), self.administrator.destroyed
         agents = [node.name for node in nodes if not node.is_master()]
-        if self.lab.settings.masters > 1:
-            provision.back_up_identity(nodes[0])
         machine.power_off()
         machine.erase()
         destroyed.update(node.name for node in nodes)
@@ -117,18 +134,16 @@ class Injector:
             time.sleep(1)
         self.recorder.record("replacement", home=machine.home)
         self.lab.remove_port_forwards(machine.home)
+        replacement = Node(machine, f"{machine.home}{next(self.ids)}")
+        provision.revoke(self.lab, agents)
+        provision.add_replacement(self.lab, replacement)
         if self.lab.settings.masters > 1:
-            provision.replace_master_disk(self.lab, nodes[0])
+            provision.move_master(self.lab, nodes[0].name, replacement)
             if self.lab.settings.cloudnative_pg:
                 retry(self._replace_lost_instance)
-        else:
-            provision.replace_agent(self.lab, agents, Node(machine, f"{machine.home}{next(self.ids)}"))
+            provision.revoke(self.lab, [nodes[0].name])
 
     def _replace_lost_instance(self) -> None:
-        """The last step of replacing a master's disk: the fix of W-VOLUME-MISSING."""
-        master = self.lab.master()
-        status = master.machine.try_run(master.command("status --all")).text
-        repairs = alerts.REPAIR.findall(status.partition("[W-VOLUME-MISSING]")[2])
-        require(repairs, "status reports no missing volume")
-        result = run_command(self.recorder, master, repairs[0])
+        """See docs/apps/postgresql.md."""
+        result = run_command(self.recorder, self.lab.master(), f"volume failover {CLOUDNATIVE_PG}")
         require(result.code == 0, result.text)

@@ -8,16 +8,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from .applications import GITEA
 from .machine import Machine, Node
-from .processes import Namespaces, require, retry
+from .processes import Namespaces, pids, read, require, retry
 from .schedule import HOMES
 from .settings import Settings
 
 # The lab has its own DNS root and provider, and no route to the real ones.
 SITE = "forge.dedyn.io"
-NAMESPACE = "forge"
+NAMESPACE = GITEA
 CLUSTER_TESTS = Path(__file__).resolve().parent.parent
 WEBHOOK = ("11.0.20.1", 8080)
+# The DNS server and the provider; see ../ingress/services.rs.
+SERVICES = "11.0.20.2"
 # The third home is behind CGNAT.
 PUBLIC_HOMES = HOMES[:2]
 # miniupnpd's rules match any destination, and the provider's ARP cache keeps a previous address.
@@ -61,10 +64,13 @@ class Lab:
     def online_nodes(self) -> list[Node]:
         return [node for node in self.nodes() if node.machine.is_on and node.machine.home not in self._disconnected]
 
-    def master(self) -> Node:
-        masters = [node for node in self.online_nodes() if node.is_master()]
+    def is_in_service(self, name: str) -> bool:
+        return any(node.name == name and not node.machine.storage.has_failed for node in self.online_nodes())
+
+    def master(self, other_than: Node | None = None) -> Node:
+        masters = [node for node in self.online_nodes() if node.is_master() and node != other_than]
         require(masters, "no master is online")
-        return masters[0]
+        return min(masters, key=lambda master: master.machine.storage.has_failed)
 
     def apply(self, manifest: str, namespace: str = NAMESPACE) -> None:
         retry(lambda: self.master().kubectl(f"-n {namespace} apply --validate=false -f -", manifest))
@@ -102,8 +108,15 @@ class Lab:
 
     def update_anchor(self, home: str) -> None:
         """Acts as the router's dynamic DNS client."""
-        curl = f'curl -qfsS4 -m 10 --resolve update.dedyn.io:443:11.0.20.2 -H "Authorization: Token $(cat {self.dns_token_file})"'
+        curl = (
+            f'curl -qfsS4 -m 10 --resolve update.dedyn.io:443:{SERVICES} -H "Authorization: Token $(cat {self.dns_token_file})"'
+        )
         retry(lambda: self.routers[home].run(f"{curl} 'https://update.dedyn.io/?hostname={anchor(home)}'"))
+
+    def add_cname(self, host: str) -> None:
+        """Points a host to the ingress. The lab's Knot takes updates only in its own network namespace."""
+        knot = next(pid for pid in pids() if read(f"/proc/{pid}/comm") == "knotd\n")
+        Namespaces(knot).run("knsupdate", f"server {SERVICES}\nzone .\nadd {host}. 60 CNAME {SITE}.\nsend\n")
 
     def _public_address(self, home: str) -> str:
         return self.routers[home].run("ip -4 -brief address show wan0").split()[-1].split("/")[0]

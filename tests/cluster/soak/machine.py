@@ -1,5 +1,6 @@
 """A home's machine and its nodes. Their state is on the disk, so a later step finds it again."""
 
+import json
 import os
 import re
 import shlex
@@ -106,6 +107,9 @@ class Node:
         return self.machine.directory / "srv" / self.name
 
     def is_master(self) -> bool:
+        """A promotion leaves the config as it is."""
+        if lists := json.loads(read(self.directory / "masters.json") or "{}").get("lists"):
+            return any(master["name"] == self.name for master in lists[-1]["masters"])
         return "\ncluster_key_file" in read(self.config)
 
     def command(self, arguments: str) -> str:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from . import processes
+from .applications import GITEA
 from .history import Recorder
 from .lab import Lab
 from .machine import Node
@@ -21,23 +22,25 @@ APPLICATION_UID = 1000
 class Observers:
     def __init__(self, lab: Lab, recorder: Recorder) -> None:
         self.lab, self.recorder = lab, recorder
-        self.writers: list[str] | None = None
-        # The home that last ran the application alone.
-        self.primary = ""
+        self.writers: dict[str, list[str]] = {}
+        # The home that last ran each application alone.
+        self.primaries: dict[str, str] = {}
         self.status_count = 0
 
     def sample_writers(self) -> None:
-        """Finds the homes in which the application can write, from the kernel's view of its processes."""
-        pids = [pid for pid in processes.pids() if is_application(pid)]
-        cgroups = "".join(
-            read(f"/proc/{pid}/cgroup") for pid in pids if not processes.is_frozen(pid) and processes.mount_namespace(pid)
-        )
-        writers = [node.machine.home for node in self.lab.nodes() if node.owns_cgroup(cgroups)]
-        if writers != self.writers:
-            self.recorder.record("writers", homes=writers)
-        self.writers = writers
-        if len(writers) == 1:
-            self.primary = writers[0]
+        """Finds the homes in which each application can write, from the kernel's view of its processes."""
+        cgroups = dict.fromkeys([GITEA, *self.lab.settings.sites], "")
+        for pid, application in [(pid, application_of(pid)) for pid in processes.pids()]:
+            if application in cgroups and not processes.is_frozen(pid) and processes.mount_namespace(pid):
+                cgroups[application] += read(f"/proc/{pid}/cgroup")
+        nodes = self.lab.nodes()
+        for application, paths in cgroups.items():
+            homes = [node.machine.home for node in nodes if node.owns_cgroup(paths)]
+            if homes != self.writers.get(application):
+                self.recorder.record("writers", application=application, homes=homes)
+            self.writers[application] = homes
+            if len(homes) == 1:
+                self.primaries[application] = homes[0]
 
     def sample_status(self) -> None:
         """Queries the online nodes in turn."""
@@ -68,10 +71,15 @@ class Observers:
                     self.recorder.record("resources", node=node.name, pid=pid, **usage(node, pid))
 
 
-def is_application(pid: int) -> bool:
-    """The instances of the replicated database run in every home, as another user."""
-    is_named = read(f"/proc/{pid}/comm") in ("gitea\n", "postgres\n")
-    return is_named and f"\nUid:\t{APPLICATION_UID}\t" in read(f"/proc/{pid}/status")
+def application_of(pid: int) -> str | None:
+    name = read(f"/proc/{pid}/comm").strip()
+    if name == "httpd":
+        # See sites.SCRIPT.
+        return read(f"/proc/{pid}/cmdline").rstrip("\0").rpartition("/")[2]
+    # The instances of the replicated database run in every home, as another user.
+    if name in ("gitea", "postgres") and f"\nUid:\t{APPLICATION_UID}\t" in read(f"/proc/{pid}/status"):
+        return GITEA
+    return None
 
 
 def usage(node: Node, pid: int) -> dict[str, int]:

@@ -17,6 +17,8 @@ CGROUPS = Path("/sys/fs/cgroup")
 # Each machine has its own /run, and so its own version of hepto-node.
 BIN = "/run/bin"
 STEP_TIMEOUT = 1200
+# For the steps that unpack k3s and images, which is slow on rotating disks.
+SET_UP_TIMEOUT = 3600
 
 
 class StepError(Exception):
@@ -61,8 +63,9 @@ def require(condition: object, error: str) -> None:
         raise StepError(error)
 
 
-def retry(step: Callable[[], T], interval: float = 10) -> T:
-    deadline, last_error = time.monotonic() + STEP_TIMEOUT, ""
+def retry(step: Callable[[], T], interval: float = 10, timeout: int = STEP_TIMEOUT) -> T:
+    deadline = time.monotonic() + timeout
+    last_error = ""
     while True:
         try:
             return step()

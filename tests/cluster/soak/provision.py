@@ -7,18 +7,21 @@ import shlex
 from functools import partial
 from pathlib import Path
 
-from . import database, flux
-from .availability import FAILOVER_DELAY
+from . import database, flux, sites
 from .history import log
 from .lab import CLUSTER_TESTS, NAMESPACE, PUBLIC_HOMES, SITE, WEBHOOK, Lab, anchor
 from .machine import Machine, Node
-from .processes import require, retry
+from .processes import SET_UP_TIMEOUT, require, retry
 from .schedule import HOMES
+
+DISK_BYTES = 24 << 30
 
 
 def set_up(lab: Lab) -> None:
     """After a failure, a second call continues with the failed step."""
-    steps = [create_nodes, promote_agents, wait_for_nodes, prepare_master, trust_charts, enable_ingress, deploy]
+    steps = [create_disks, create_nodes, promote_agents, wait_for_nodes, prepare_master, trust_charts, enable_ingress, deploy]
+    if lab.settings.sites:
+        steps.append(sites.deploy_sites)
     if lab.settings.cloudnative_pg:
         steps.append(database.deploy_database)
     for step in steps:
@@ -27,6 +30,14 @@ def set_up(lab: Lab) -> None:
             log(f"set-up: {step.__name__}")
             step(lab)
             marker.touch()
+
+
+def create_disks(lab: Lab) -> None:
+    for disk in (machine.storage for machine in lab.machines.values() if not machine.storage.path.is_mount()):
+        if lab.settings.disks == "rotating":
+            disk.create_rotating(DISK_BYTES, lab.settings.output, lab.directory / "no-delay")
+        else:
+            disk.create(DISK_BYTES)
 
 
 def create_nodes(lab: Lab) -> None:
@@ -68,6 +79,20 @@ def promote_agents(lab: Lab) -> None:
     if lab.settings.masters == 1:
         return
     wait_for_nodes(lab)
+    if lab.settings.released:
+        promote_in_configs(lab)
+    else:
+        first, *others = lab.nodes()
+        for node in others:
+            if not node.is_master():
+                retry(partial(node.run, "master accept --yes"))
+        names = " ".join(node.name for node in others)
+        retry(lambda: first.run(f"master promote {names} --yes --timeout 15m"), timeout=SET_UP_TIMEOUT)
+    wait_for_label(lab, "node-role.kubernetes.io/etcd", len(HOMES))
+
+
+def promote_in_configs(lab: Lab) -> None:
+    """The earlier release has no `master promote`."""
     first = lab.master()
     key = Path(re.findall(r'^cluster_key_file = "(.*?)"', first.config.read_text(), re.MULTILINE)[0])
     for node in lab.nodes():
@@ -76,8 +101,7 @@ def promote_agents(lab: Lab) -> None:
             node.machine.run(f"cp -p {first.config.parent / key} {node.config.parent}")
             node.replace_setting("agent_key_file", f'cluster_key_file = "{node.config.parent / key.name}"')
     for node in lab.nodes():
-        node.run("reload")
-    wait_for_label(lab, "node-role.kubernetes.io/etcd", len(HOMES))
+        node.run("reload --timeout 10m")
 
 
 def wait_for_label(lab: Lab, label: str, count: int) -> None:
@@ -85,12 +109,12 @@ def wait_for_label(lab: Lab, label: str, count: int) -> None:
         names = lab.master().kubectl(f"get nodes -l {label} -o name").split()
         require(sum(f"node/{node.name}" in names for node in lab.nodes()) >= count, f"only {names} have {label}")
 
-    retry(check)
+    retry(check, timeout=SET_UP_TIMEOUT)
 
 
 def wait_for_nodes(lab: Lab) -> None:
     for node in lab.nodes():
-        retry(partial(node.run, "wait --for ready --timeout 10m"))
+        retry(partial(node.run, "wait --for ready --timeout 10m"), timeout=SET_UP_TIMEOUT)
 
 
 def prepare_master(lab: Lab) -> None:
@@ -103,7 +127,7 @@ def prepare_master(lab: Lab) -> None:
 def upgrade(lab: Lab, machine: Machine) -> None:
     machine.install(lab.program)
     for node in machine.nodes():
-        retry(partial(node.run, "reload --wait"))
+        retry(partial(node.run, "reload --wait --timeout 10m"))
 
 
 def trust_charts(lab: Lab) -> None:
@@ -116,15 +140,11 @@ def trust_charts(lab: Lab) -> None:
 def enable_ingress(lab: Lab) -> None:
     wait_for_label(lab, "hepto-node/ingress", len(PUBLIC_HOMES))
     options = f"--email admin@example.org --provider desec --token-file {lab.dns_token_file} {lab.acme_flags} --yes"
-    retry(lambda: lab.master().run(f"ingress enable {SITE} {options}"))
+    retry(lambda: lab.master().run(f"ingress enable {SITE} {options}"), timeout=SET_UP_TIMEOUT)
 
 
 def render_application(lab: Lab) -> str:
-    annotations = {
-        "hepto-node/backup-interval": "1m",
-        "hepto-node/failover": lab.settings.failover,
-        "hepto-node/failover-delay": f"{FAILOVER_DELAY}s",
-    }
+    annotations = lab.settings.annotations(backup_interval="1m")
     namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE, "annotations": annotations}}
     helm = shlex.join([os.environ.get("HEPTO_HELM", "helm"), "template", "gitea", str(CLUSTER_TESTS / "survival/chart")])
     values = "gitea.admin.username=tester,gitea.admin.password=test-password"
@@ -138,7 +158,7 @@ def render_application(lab: Lab) -> str:
 
 def deploy(lab: Lab) -> None:
     def kubectl(arguments: str) -> str:
-        return retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} {arguments}"))
+        return retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} {arguments}"), timeout=SET_UP_TIMEOUT)
 
     # The earlier release does not keep an application's pods together.
     others = f"{HOMES[0]} {HOMES[2]}"
@@ -152,8 +172,13 @@ def deploy(lab: Lab) -> None:
     kubectl(f"uncordon {others}")
 
 
+def run_on_master(lab: Lab, arguments: str) -> None:
+    retry(lambda: lab.master().run(arguments))
+
+
 def back_up(lab: Lab) -> None:
-    retry(lambda: lab.master().run(f"volume backup {NAMESPACE}"))
+    for namespace in [NAMESPACE, *lab.settings.sites]:
+        run_on_master(lab, f"volume backup {namespace}")
 
 
 def enable_notifications(lab: Lab) -> None:
@@ -165,27 +190,25 @@ def enable_notifications(lab: Lab) -> None:
         retry(lambda: lab.master().run(f"notify senders {agents}"))
 
 
-def replace_agent(lab: Lab, lost_agents: list[str], replacement: Node) -> None:
-    """See docs/recover/lost-node.md."""
-    for name in lost_agents:
-        retry(partial(lambda name: lab.master().run(f"node revoke {name} --yes"), name))
-    join(lab, replacement)
+def add_replacement(lab: Lab, node: Node) -> None:
+    """Joins a new machine, and approves it as an ingress node and a sender. See docs/recover/lost-node.md."""
+    join(lab, node)
     wait_for_nodes(lab)
-    if replacement.machine.home in PUBLIC_HOMES:
+    if node.machine.home in PUBLIC_HOMES:
         enable_ingress(lab)
     enable_notifications(lab)
 
 
-def back_up_identity(node: Node) -> None:
-    node.machine.run(f"tar -cf {node.name}.tar -C {node.machine.directory} etc srv/{node.name}/identity")
-
-
-def replace_master_disk(lab: Lab, node: Node) -> None:
+def move_master(lab: Lab, lost: str, replacement: Node) -> None:
     """See docs/cluster/masters.md."""
-    other = retry(lab.master)
-    node.machine.run(f"tar -xf {node.name}.tar -C {node.machine.directory}")
-    start(node)
-    retry(lambda: other.kubectl(f"delete node {node.name} --ignore-not-found"))
-    wait_for_nodes(lab)
-    if node.machine.home in PUBLIC_HOMES:
-        enable_ingress(lab)
+    retry(lambda: replacement.run("master accept --yes"))
+    command = f"master move {replacement.name} --from {lost} --yes --timeout 15m"
+    retry(lambda: lab.master(other_than=replacement).run(command))
+
+
+def revoke(lab: Lab, names: list[str]) -> None:
+    """See docs/recover/lost-node.md."""
+    for name in names:
+        run_on_master(lab, f"node revoke {name} --yes")
+    if names:
+        run_on_master(lab, "keys rotate --yes")

@@ -8,6 +8,7 @@ from functools import partial
 
 from . import provision, schedule
 from .administrator import Administrator
+from .applications import REPLICATED
 from .availability import RECOVERY_TIMEOUT, STATUS_LAG, reports_health
 from .database import Table
 from .faults import Injector
@@ -15,11 +16,12 @@ from .history import FORMAT, Recorder
 from .lab import Lab
 from .observers import Observers
 from .processes import require, retry
-from .safety import REPLICATED
+from .sites import Site
 from .visitor import Repository, Visitor
 
 # A push is costly: its hook starts another Gitea process.
 WRITE_INTERVALS = {"git": 15, "database": 5, REPLICATED: 2}
+SITE_WRITE_INTERVAL = 10
 # After this many writes to each store, the site counts as up.
 STABLE_WRITES = 3
 # Long enough for the checker to judge a status that stays bad.
@@ -29,11 +31,13 @@ STATUS_TIMEOUT = RECOVERY_TIMEOUT + STATUS_LAG + 45
 class Run:
     def __init__(self, lab: Lab) -> None:
         self.lab, self.repository = lab, Repository(lab)
+        sites = [Site(lab, namespace) for namespace in lab.settings.sites]
         provision.back_up(lab)
         self.recorder = Recorder(lab.settings.output / "history.jsonl")
         self.visitors = [
             Visitor("git", self.repository.commit, self.repository.commits, self.recorder),
             Visitor("database", self.repository.comment, self.repository.comments, self.recorder),
+            *(Visitor(site.namespace, site.add, site.numbers, self.recorder) for site in sites),
         ]
         if lab.settings.cloudnative_pg:
             table = Table(lab)
@@ -50,11 +54,14 @@ class Run:
             seed=settings.seed,
             masters=settings.masters,
             failover=settings.failover,
+            disks=settings.disks,
             flux=bool(settings.flux),
             stores=[visitor.store for visitor in self.visitors],
         )
         self.administrator.listen()
-        threads = [self._repeat(visitor.visit, WRITE_INTERVALS[visitor.store]) for visitor in self.visitors]
+        threads = [
+            self._repeat(visitor.visit, WRITE_INTERVALS.get(visitor.store, SITE_WRITE_INTERVAL)) for visitor in self.visitors
+        ]
         threads.append(self._repeat(self.observers.sample_writers, 1))
         threads.append(self._repeat(self.observers.sample_status, 10))
         threads.append(self._repeat(self.observers.sample_resources, 20))
@@ -70,7 +77,7 @@ class Run:
     def _run_episodes(self) -> None:
         settings = self.lab.settings
         deadline = time.monotonic() + settings.seconds
-        retry(lambda: require(self._is_site_up(), "the site is not up yet"))
+        retry(self._require_writes)
         if not settings.released:
             provision.enable_notifications(self.lab)
         for episode in settings.episodes or schedule.episodes(settings.seed, with_upgrade=bool(settings.released)):
@@ -93,7 +100,7 @@ class Run:
             visitor.consecutive_writes = 0
 
         def check() -> None:
-            require(self._is_site_up(), "the site is not up yet")
+            self._require_writes()
             require(not self.administrator.pending, "the administrator is busy")
             status = self.recorder.latest.get("status")
             if status and time.monotonic() < deadline:
@@ -103,8 +110,15 @@ class Run:
         retry(check, interval=5)
         self.recorder.record("settled")
 
+    def _failing_stores(self) -> list[str]:
+        return [visitor.store for visitor in self.visitors if visitor.consecutive_writes < STABLE_WRITES]
+
+    def _require_writes(self) -> None:
+        stores = self._failing_stores()
+        require(not stores, f"not up yet: {' '.join(stores)}")
+
     def _is_site_up(self) -> bool:
-        return all(visitor.consecutive_writes >= STABLE_WRITES for visitor in self.visitors)
+        return not self._failing_stores()
 
     def _spawn(self, work: Callable[[], None]) -> threading.Thread:
         def record_errors() -> None:

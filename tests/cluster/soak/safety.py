@@ -1,17 +1,14 @@
 """The rules about data: no unannounced loss, and no second writer."""
 
 import math
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import datetime
 
+from . import applications
+from .announcements import command_backup, has_ended, is_takeover, notified_backups
+from .applications import GITEA, REPLICATED
 from .history import Event, clock, faults, from_ranges, select, to_ranges
 
-# The store that no fault and no repair may roll back. The others are Gitea's.
-REPLICATED = "replicated"
-# How failover, takeover and restore name their backup. A restore also lists others, which it does not use.
-BACKUP_TIME = re.compile(r"(?:backup,? of|captured at|: backup [0-9a-f]+ of) (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)Z")
 # Seconds for a reconnected primary to learn that it has been replaced.
 DEMOTION_TIMEOUT = 120
 # Seconds by which the notification of a loss may follow it.
@@ -37,23 +34,20 @@ class Loss:
     is_announced: bool
 
 
-def writer_periods(events: list[Event]) -> list[Event]:
-    changes = select(events, "writers")
+def writer_periods(events: list[Event], application: str) -> list[Event]:
+    changes = [change for change in select(events, "writers") if change.get("application", GITEA) == application]
     return [{**change, "end": after["time"]} for change, after in zip(changes, [*changes[1:], events[-1]], strict=False)]
 
 
-def has_started(command: Event) -> bool:
-    return "E-VOLUME-REFUSED" not in command["text"] and BACKUP_TIME.search(command["text"]) is not None
-
-
-def two_writers_allowed_until(events: list[Event], command: Event) -> float:
+def two_writers_allowed_until(events: list[Event], command: Event, application: str) -> float:
     """The documented case: a manual failover or a takeover, confirmed while the primary still runs."""
-    if not command["command"].startswith(("volume failover", "takeover")) or not has_started(command):
+    is_failover = command["command"].startswith("volume failover") or is_takeover(command["command"])
+    if not is_failover or command_backup(command, application) is None:
         return -math.inf
     # A primary also pauses for each backup.
     running = {
         home
-        for period in writer_periods(events)
+        for period in writer_periods(events, application)
         if period["time"] <= command["start"] <= period["end"] + 10
         for home in period["homes"]
     }
@@ -67,24 +61,26 @@ def two_writers_allowed_until(events: list[Event], command: Event) -> float:
     return float(end) if is_separated else -math.inf
 
 
-def windows(events: list[Event]) -> Iterator[Window]:
-    for event in select(events, "command") + select(events, "notification"):
-        times = [datetime.fromisoformat(f"{text}+00:00").timestamp() for text in BACKUP_TIME.findall(event["text"])]
-        if event["type"] == "notification":
-            yield from (Window(backup, event["time"] - NOTIFICATION_TIMEOUT, event["time"]) for backup in times)
-        elif has_started(event):
-            end = max(event["time"], two_writers_allowed_until(events, event))
-            if event["code"] != 0 and "E-VOLUME-FAILED" not in event["text"]:
-                # The operation continues without its command.
+def windows(events: list[Event], application: str) -> Iterator[Window]:
+    for event in select(events, "notification"):
+        for time in notified_backups(event["text"], application):
+            yield Window(time, event["time"] - NOTIFICATION_TIMEOUT, event["time"])
+    for event in select(events, "command"):
+        backup = command_backup(event, application)
+        if backup is not None:
+            end = max(event["time"], two_writers_allowed_until(events, event, application))
+            if not has_ended(event, application):
                 end = next((settled["time"] for settled in select(events, "settled") if settled["time"] > end), math.inf)
-            yield Window(min(times), event["start"], end)
+            yield Window(backup, event["start"], end)
 
 
 def unsynced_pushes(events: list[Event]) -> Iterator[Window]:
     """The pushes that Git itself loses when the disk of its home stops."""
     for fault in faults(events):
         since = fault["time"] - GIT_WRITEBACK_SECONDS
-        periods = (period for period in writer_periods(events) if period["time"] <= fault["time"] and period["end"] >= since)
+        periods = (
+            period for period in writer_periods(events, GITEA) if period["time"] <= fault["time"] and period["end"] >= since
+        )
         if fault["kind"] in ("power-cut", "read-only-disk") and any(fault["home"] in period["homes"] for period in periods):
             yield Window(since, fault["time"], fault["end"])
 
@@ -92,7 +88,7 @@ def unsynced_pushes(events: list[Event]) -> Iterator[Window]:
 def losses(events: list[Event]) -> Iterator[Loss]:
     """A store's requests are sequential. A write without a response counts as confirmed once a read has returned it."""
     for store in events[0]["stores"]:
-        announced = [] if store == REPLICATED else list(windows(events))
+        announced = [] if store == REPLICATED else list(windows(events, applications.owner(store)))
         if store == "git":
             announced += unsynced_pushes(events)
         confirmed_at: dict[int, float] = {}
@@ -125,7 +121,9 @@ def check_writes(events: list[Event]) -> Iterator[tuple[float, str]]:
 
 
 def check_writers(events: list[Event]) -> Iterator[tuple[float, str]]:
-    allowed = [(command["start"], two_writers_allowed_until(events, command)) for command in select(events, "command")]
-    for period in writer_periods(events):
-        if len(period["homes"]) > 1 and not any(start <= period["time"] and period["end"] <= end for start, end in allowed):
-            yield period["time"], f"the application runs in {' and '.join(period['homes'])} until {clock(period['end'])}"
+    commands = select(events, "command")
+    for application in applications.with_one_writer(events):
+        allowed = [(command["start"], two_writers_allowed_until(events, command, application)) for command in commands]
+        for period in writer_periods(events, application):
+            if len(period["homes"]) > 1 and not any(start <= period["time"] and period["end"] <= end for start, end in allowed):
+                yield period["time"], f"{application} runs in {' and '.join(period['homes'])} until {clock(period['end'])}"

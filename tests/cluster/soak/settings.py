@@ -4,7 +4,8 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from . import schedule
+from . import applications, schedule
+from .availability import FAILOVER_DELAY
 
 
 class Settings:
@@ -22,6 +23,9 @@ class Settings:
         self.failover = read(
             "FAILOVER", "manual" if self.masters == 1 else "automatic", "manual|automatic", "manual or automatic"
         )
+        count = int(read("APPLICATIONS", "1", r"[1-9]\d?", "a number from 1 to 99"))
+        self.sites = applications.site_names(count - 1)
+        self.disks = read("DISKS", "plain", "plain|rotating", "plain or rotating")
         self.episodes = schedule.parse(environment.get("FAULTS", ""))
         self.released = environment.get("HEPTO_RELEASED")
         self.flux = environment.get("HEPTO_FLUX")
@@ -29,3 +33,11 @@ class Settings:
         if self.cloudnative_pg and self.masters == 1:
             raise ValueError("replicated PostgreSQL needs three masters; set MASTERS=3, or unset HEPTO_CNPG")
         self.output = Path(read("HEPTO_OUTPUT", "", "/.+", "an absolute path"))
+
+    def annotations(self, backup_interval: str) -> dict[str, str]:
+        """Returns the policy of an application's namespace."""
+        return {
+            "hepto-node/backup-interval": backup_interval,
+            "hepto-node/failover": self.failover,
+            "hepto-node/failover-delay": f"{FAILOVER_DELAY}s",
+        }

@@ -2,7 +2,7 @@
 
 from html import escape
 
-from . import availability, checker, safety
+from . import applications, availability, checker, safety
 from .history import Event, faults, select
 
 WIDTH, LEFT, RIGHT, TOP, ROW_HEIGHT = 960, 130, 24, 60, 20
@@ -18,12 +18,14 @@ def rows(events: list[Event], violations: list[checker.Violation]) -> dict[str, 
         bars.setdefault(fault["kind"], []).append((fault["time"], fault["end"], HOME_COLORS[fault["home"]], fault["home"]))
     bars["notifications"] = [(event["time"], event["time"], NEUTRAL, event["text"]) for event in select(events, "notification")]
     bars["commands"] = [(event["start"], event["time"], NEUTRAL, event["command"]) for event in select(events, "command")]
-    bars["Gitea's home"] = [
-        (period["time"], period["end"], HOME_COLORS.get(" ".join(period["homes"]), BAD), " and ".join(period["homes"]))
-        for period in safety.writer_periods(events)
-        if period["homes"]
-    ]
-    for name, outages in availability.outages_by_application(events).items():
+    for application in applications.with_one_writer(events):
+        bars[f"{applications.label(application)}'s home"] = [
+            (period["time"], period["end"], HOME_COLORS.get(" ".join(period["homes"]), BAD), " and ".join(period["homes"]))
+            for period in safety.writer_periods(events, application)
+            if period["homes"]
+        ]
+    for application, outages in availability.outages_by_application(events).items():
+        name = applications.label(application)
         bars[name] = [(events[0]["time"], events[-1]["time"], GOOD, "up")]
         bars[name] += [(start, end, BAD, f"down for {end - start:.0f} s") for start, end in outages]
     samples = select(events, "status")

@@ -120,4 +120,6 @@ class Visitor:
 
 
 def cause(error: StepError) -> str:
+    if ": exit code " not in str(error):
+        return str(error)
     return str(error).partition(": exit code ")[2].partition(": ")[2][:400] or "timeout"
