@@ -6,18 +6,29 @@ use std::time::Instant;
 
 use hepto_tests::{Lab, Node, NodeSpec, Router, TIMEOUT, isolated_for, wait_for_mesh};
 
-use crate::{PROGRAM, released_binary, start_with, wait_for_gossip};
+use crate::{PROGRAM, released_binary, released_has_command, start_with, wait_for_gossip};
 
 /// A first takeover that reached two nodes.
 const GENERATION: u64 = 1 << 32 | 2 << 24;
 
+/// Whether the earlier release publishes a public address that only one peer has observed. The
+/// first release needs two. Behind NAT with one anchor, it is therefore reachable only through that
+/// anchor, unless `mesh.endpoints` is set: see `docs/reference/earlier-builds.md`.
+fn released_discovers_its_endpoint() -> bool {
+    released_has_command(&["invite"])
+}
+
 fn check(nat: bool) {
     let lab = Lab::new(PROGRAM);
     let homes = [2, 3].map(|number| Router::create(&lab, number));
-    let agent = |index: usize, name, nat| {
+    let agent = |index: usize, name: &str, nat| {
         let (router, home) = &homes[index];
         router.drop_family("ip6");
-        let spec = router.spec(&lab, name).with_master("mars");
+        let mut spec = router.spec(&lab, name).with_master("mars");
+        if name == "pluto" && !released_discovers_its_endpoint() {
+            // The router's public address. Its port stays closed, so this still needs hole punching.
+            spec = spec.with("mesh", r#"endpoints = ["192.168.77.203:51820"]"#);
+        }
         for (default, gateway) in ["0.0.0.0/0", "::/0"].into_iter().zip(spec.gateways) {
             let default = default.parse().expect("a network");
             home.space().route(default, gateway, None).expect("a route");
