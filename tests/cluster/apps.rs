@@ -111,9 +111,10 @@ pub fn check(report: &mut Report) {
         Ok(first.split_whitespace().collect::<Vec<_>>().join(" "))
     });
     report.check(
-        "Prometheus scrapes every node, and no alert is pending or firing",
-        || check_no_alerts(&monitors),
+        "Prometheus scrapes every node, and has only the expected alerts",
+        || check_alerts(&monitors),
     );
+    drop(monitors);
     cluster.stop(report);
 }
 
@@ -158,7 +159,8 @@ fn check_dns_while_offline(cluster: &Cluster, report: &mut Report) {
             let all = ready.as_u64() == Some(LAYOUT.len() as u64);
             ensure(all, format!("{ready} CoreDNS replicas are ready"))
         })?;
-        let isolated = cluster.node("pluto"); cluster.disconnect(isolated);
+        let isolated = cluster.node("pluto");
+        cluster.disconnect(isolated);
         let output = pods::exec_locally(isolated, &format!("names {} 30", pods::SERVICE));
         cluster.reconnect(isolated);
         wait_for_state(isolated, "ready");
@@ -251,17 +253,26 @@ fn start_monitors(cluster: &Cluster) -> Vec<Prometheus> {
     homes.into_iter().map(&mut start).collect()
 }
 
-fn check_no_alerts(monitors: &[Prometheus]) -> Result<String, String> {
+/// This cluster has neither snapshots nor backups.
+fn check_alerts(monitors: &[Prometheus]) -> Result<String, String> {
     wait_for(|| {
         let mut seen = 0;
+        let mut alerts = Vec::new();
         for monitor in monitors {
             for (node, value) in monitor.query("up%20*%20on(instance)%20hepto_node_ready")? {
                 ensure(value == "1", format!("{node} is not up and ready"))?;
                 seen += 1;
             }
-            let alerts = monitor.query("ALERTS")?;
-            ensure(alerts.is_empty(), format!("{alerts:?}"))?;
+            for (labels, _) in monitor.query("ALERTS")? {
+                let name = labels.get("code").unwrap_or(&labels["alertname"]);
+                alerts.push(name.as_str().unwrap_or_default().to_owned());
+            }
         }
+        // Traefik reads all Secrets, and the scheduler may have placed it on an agent.
+        alerts.retain(|name| name != "W-WORKLOAD-PRIVILEGED");
+        alerts.sort();
+        let expected = ["HeptoVolumeWithoutBackup", "W-SNAPSHOT-NONE"];
+        ensure(alerts == expected, format!("{alerts:?}"))?;
         ensure(seen == LAYOUT.len(), format!("{seen} nodes are up"))
     })?;
     Ok(format!("{} nodes up and ready", LAYOUT.len()))
