@@ -79,8 +79,8 @@ pub fn try_run(node: &Node, script: &str) -> Result<Transcript> {
             print!("{}", render(&output[logged..]));
             logged = output.len();
         }
-        if output.ends_with(PROMPT.as_bytes()) {
-            writeln!(keyboard, "y")?;
+        if let Some(response) = confirmation(&output[logged..]) {
+            writeln!(keyboard, "{response}")?;
         }
     }
     let status = child.wait()?;
@@ -89,6 +89,15 @@ pub fn try_run(node: &Node, script: &str) -> Result<Transcript> {
     let text = render(&output);
     let exit_code = status.code();
     Ok(Transcript { exit_code, text })
+}
+
+/// Returns what to type if `line` ends with a prompt.
+fn confirmation(line: &[u8]) -> Option<&str> {
+    if line.ends_with(PROMPT.as_bytes()) {
+        return Some("y");
+    }
+    let request = str::from_utf8(line.strip_suffix(b" to continue: ")?).ok()?;
+    request.rsplit_once("Type ").map(|(_, name)| name)
 }
 
 /// Drops what has been erased, such as the frames of a progress bar.
