@@ -23,6 +23,8 @@ spec:
     spec:
       serviceAccountName: kustomize-controller
       nodeSelector: {node-role.kubernetes.io/control-plane: "true"}
+      # The set-up cordons the first master while it places Gitea.
+      tolerations: [{key: node.kubernetes.io/unschedulable, operator: Exists}]
       containers:
         - name: manager
           image: hepto.test/kustomize-controller:1
