@@ -114,8 +114,13 @@ impl BackupDisk<'_> {
         let names = self.0.store.open().volumes();
         let names = names.map_err(|error| unreadable(self.directory(), error))?;
         let is_found = |volume: &VolumeId| names.contains(&volume.to_string());
-        let is_unused = names.is_empty() && self.0.store.offered == 0;
-        if is_unused || !(expected.is_empty() || expected.iter().any(is_found)) {
+        if names.is_empty() && self.0.store.offered == 0 {
+            return Err(Unavailable {
+                is_readable: false,
+                diagnostic: diagnostic!(W_BACKUP_DISK::no_offer),
+            });
+        }
+        if !(expected.is_empty() || expected.iter().any(is_found)) {
             return Err(self.absent());
         }
         if expected.is_empty() && !self.record_file().path().exists() {

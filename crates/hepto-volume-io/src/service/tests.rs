@@ -121,13 +121,8 @@ impl Cluster {
         }
     }
 
-    /// Starts a node. Its sandbox is a directory, without pods.
-    fn start(&self, node: &str) -> Volumes {
-        for path in ["run", "init/root/volumes"] {
-            fs::create_dir_all(self.path(node, path)).unwrap();
-        }
-        fs::write(self.path(node, "init/mountinfo"), "").unwrap();
-        let settings = Settings {
+    fn settings(&self, node: &str) -> Settings {
+        Settings {
             name: node.parse().unwrap(),
             masters: vec!["master".parse().unwrap()],
             node_directory: self.directory.path().join(node),
@@ -154,7 +149,16 @@ impl Cluster {
                 init: self.path(node, "init"),
                 cgroups: Default::default(),
             }),
-        };
+        }
+    }
+
+    /// Starts a node. Its sandbox is a directory, without pods.
+    fn start(&self, node: &str) -> Volumes {
+        for path in ["run", "init/root/volumes"] {
+            fs::create_dir_all(self.path(node, path)).unwrap();
+        }
+        fs::write(self.path(node, "init/mountinfo"), "").unwrap();
+        let settings = self.settings(node);
         let requests = Service::start(settings.masters.clone(), true, "lo", || Ok(())).unwrap();
         let members = [node].into_iter().chain(NODES);
         let members = members.map(|name| (name.parse().unwrap(), vec![self.address(name)]));

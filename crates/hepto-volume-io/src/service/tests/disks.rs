@@ -2,12 +2,13 @@
 
 use std::process::Command;
 
-use hepto_diagnostic::Code;
+use hepto_diagnostic::{Code, diagnostic};
 use hepto_restic::{FileType, Storage, content_id};
 use hepto_volume::core::node::Access;
 
 use super::protection::Pair;
 use super::*;
+use crate::service::backup_disk::BackupDisk;
 use crate::service::repository_permit::Permit;
 use crate::service::state::Subject;
 
@@ -79,6 +80,16 @@ fn assert_refused_until_mounted(pair: &mut Pair) {
     shell(&pair.cluster, MOUNT);
     pair.wait_for(true, &[]);
     pair.assert_restore_works();
+}
+
+/// A master still has its assignments after a takeover, but no longer its `backup.space`.
+#[test]
+fn node_without_an_offer_reports_no_missing_disk() {
+    let cluster = Cluster::new();
+    let mut settings = cluster.settings("happy");
+    settings.store.offered = 0;
+    let error = BackupDisk(&settings).identify(&[]).err().unwrap();
+    assert_eq!(error.diagnostic, diagnostic!(W_BACKUP_DISK::no_offer));
 }
 
 #[test]
