@@ -71,7 +71,14 @@ pub fn check(report: &mut Report) {
         let (_, files) = homes::locate(&cluster, NAMESPACE, "files").map_err(Error::msg)?;
         let large = File::open(files.join("large"))?;
         let before = large.metadata()?.ctime();
-        kubectl(cluster.master(), "delete -n notes pods --all").map_err(Error::msg)?;
+        // The kubelet applies fsGroup only if no other pod has the volume mounted.
+        for command in [
+            "scale -n notes deployment/writer --replicas=0",
+            "delete -n notes pods --all",
+            "scale -n notes deployment/writer --replicas=1",
+        ] {
+            kubectl(cluster.master(), command).map_err(Error::msg)?;
+        }
         check_application(&cluster, "venus")?;
         ensure!(large.metadata()?.ctime() > before, "the ctime is unchanged");
         large.sync_all()?;
