@@ -26,6 +26,11 @@ pub fn check(report: &mut Report) {
 fn plan_outage(world: &mut World) -> Result<()> {
     let section = "cluster/maintenance.md#planned-outage";
     let [prepare, failback] = guide::blocks(section);
+    // Muting needs a target. Nothing has to receive its messages.
+    run(
+        world.master(),
+        "hepto-node notify add http://127.0.0.1:9/ --yes --no-test",
+    )?;
     back_up(world)?;
     run(world.master(), &prepare)?;
     run(world.node("venus"), &guide::inline(section, "drain"))?;
