@@ -1,7 +1,7 @@
 //! The procedures for nodes that leave, for a while or permanently.
 
 use anyhow::{Result, ensure};
-use hepto_tests::{Node, directory, guide};
+use hepto_tests::{Node, Webhook, directory, guide};
 
 use super::machines::{self, Procedure, back_up, check_health, members, path, run};
 use crate::gitea::{DATABASE, FILES};
@@ -26,11 +26,9 @@ pub fn check(report: &mut Report) {
 fn plan_outage(world: &mut World) -> Result<()> {
     let section = "cluster/maintenance.md#planned-outage";
     let [prepare, failback] = guide::blocks(section);
-    // Muting needs a target. Nothing has to receive its messages.
-    run(
-        world.master(),
-        "hepto-node notify add http://127.0.0.1:9/ --yes --no-test",
-    )?;
+    let webhook = Webhook::start(&world.gitea.cluster.lab);
+    let add = format!("hepto-node notify add {} --yes --no-test", webhook.url);
+    run(world.master(), &add)?;
     back_up(world)?;
     run(world.master(), &prepare)?;
     run(world.node("venus"), &guide::inline(section, "drain"))?;
