@@ -13,7 +13,7 @@ from .history import Event, clock, faults, from_ranges, select, to_ranges
 DEMOTION_TIMEOUT = 120
 # Seconds by which the notification of a loss may follow it.
 NOTIFICATION_TIMEOUT = 900
-# Git confirms a push without syncing its reference. The kernel writes it back within this many seconds.
+# Git confirms a push without syncing its reference's directory. The kernel writes it back within this many seconds.
 GIT_WRITEBACK_SECONDS = 35
 
 

@@ -10,6 +10,9 @@ data:
     OFFLINE_MODE = true
     [repository]
     ROOT = /data/git/gitea-repositories
+    [git.config]
+    ; Otherwise, a power cut just after a push can corrupt the repository.
+    core.fsync = all
     [security]
     INSTALL_LOCK = true
     [cron.update_checker]
