@@ -14,20 +14,7 @@ const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 /// If the section does not exist, or has no such block.
 #[must_use]
 pub fn all_blocks(section: &str) -> Vec<String> {
-    let (text, anchor) = read_page(section);
-    let mut blocks = Vec::new();
-    let mut is_selected = false;
-    let mut lines = text.lines();
-    while let Some(line) = lines.next() {
-        if line.starts_with('#') {
-            is_selected = anchor_of(line) == anchor;
-        } else if let Some(language) = line.strip_prefix("```") {
-            let body: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
-            if is_selected && language != "text" {
-                blocks.push(format!("{language}\n{}", body.join("\n")).trim().to_owned());
-            }
-        }
-    }
+    let blocks = Section::read(section).blocks;
     assert!(!blocks.is_empty(), "{section} has no code block");
     blocks
 }
@@ -68,23 +55,45 @@ pub fn command(section: &str, marker: &str) -> String {
 /// If there is none.
 #[must_use]
 pub fn inline(section: &str, marker: &str) -> String {
-    let (text, anchor) = read_page(section);
-    text.lines()
-        .skip_while(|line| !line.starts_with('#') || anchor_of(line) != anchor)
-        .skip(1)
-        .take_while(|line| !line.starts_with('#'))
+    Section::read(section)
+        .prose
+        .iter()
         .flat_map(|line| line.split('`').skip(1).step_by(2))
         .find(|code| code.contains(marker))
         .unwrap_or_else(|| panic!("{section} has no inline code with {marker:?}"))
         .to_owned()
 }
 
-/// Returns the text of a section's page, and the section's anchor.
-fn read_page(section: &str) -> (String, &str) {
-    let (page, anchor) = section.split_once('#').expect("PAGE#ANCHOR");
-    let text = fs::read_to_string(format!("{DOCS}/{page}"))
-        .unwrap_or_else(|error| panic!("{page}: {error}"));
-    (text, anchor)
+#[derive(Default)]
+struct Section {
+    blocks: Vec<String>,
+    /// The lines outside code blocks.
+    prose: Vec<String>,
+}
+
+impl Section {
+    fn read(link: &str) -> Section {
+        let (page, anchor) = link.split_once('#').expect("PAGE#ANCHOR");
+        let text = fs::read_to_string(format!("{DOCS}/{page}"))
+            .unwrap_or_else(|error| panic!("{page}: {error}"));
+        let mut section = Section::default();
+        let mut is_selected = false;
+        let mut lines = text.lines();
+        while let Some(line) = lines.next() {
+            if line.starts_with('#') {
+                is_selected = anchor_of(line) == anchor;
+            } else if let Some(language) = line.strip_prefix("```") {
+                let body: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
+                if is_selected && language != "text" {
+                    let block = format!("{language}\n{}", body.join("\n"));
+                    section.blocks.push(block.trim().to_owned());
+                }
+            } else if is_selected {
+                section.prose.push(line.to_owned());
+            }
+        }
+        section
+    }
 }
 
 fn anchor_of(heading: &str) -> String {
