@@ -10,6 +10,7 @@ mod https;
 pub mod maintenance;
 mod masters;
 mod outages;
+pub mod procedures;
 mod removal;
 pub mod services;
 mod site;

@@ -49,6 +49,15 @@ fn ingress_maintenance() {
 }
 
 #[test]
+fn ingress_guides() {
+    run(
+        "The guides for a published site",
+        TEST_TIMEOUT,
+        ingress::procedures::check,
+    );
+}
+
+#[test]
 fn ingress_tutorial() {
     run(
         "The two tutorials",

@@ -17,7 +17,7 @@ use super::https::Request;
 use crate::check::retry_or_panic;
 use crate::process::{Daemon, output};
 
-/// The only token that the provider accepts.
+/// The token that the provider accepts at first.
 pub const DNS_TOKEN: &str = "LabDnsToken0123456789abcdefg";
 /// TTL of all records, and of negative responses.
 pub const TTL: Duration = Duration::from_secs(60);
@@ -33,6 +33,7 @@ pub struct Update {
 pub struct Dns {
     space: Arc<Namespaces>,
     server: IpAddr,
+    token: Mutex<&'static str>,
     updates: Mutex<Vec<Update>>,
     limits: Mutex<DesecLimits>,
     _daemons: [Daemon; 2],
@@ -79,10 +80,16 @@ impl Dns {
         Dns {
             space,
             server,
+            token: Mutex::new(DNS_TOKEN),
             updates: Mutex::default(),
             limits: Mutex::default(),
             _daemons: [knot, unbound],
         }
+    }
+
+    /// Revokes the provider's token, and accepts this one instead.
+    pub fn replace_token(&self, token: &'static str) {
+        *self.token.lock().expect("no thread panicked") = token;
     }
 
     /// Replaces the records of one type.
@@ -140,7 +147,8 @@ impl Dns {
     /// Handles a dyndns2 request, with deSEC's `myipv4` and `myipv6`: an empty parameter removes
     /// the record, and without one the client's address is used.
     pub fn handle_update(&self, request: &Request) -> (u16, String, Vec<u8>) {
-        if token(request).as_deref() != Some(DNS_TOKEN) {
+        let accepted = *self.token.lock().expect("no thread panicked");
+        if token(request).as_deref() != Some(accepted) {
             return (401, String::new(), b"badauth".into());
         }
         let Some(names) = request.parameter("hostname") else {

@@ -18,6 +18,7 @@ use crate::process::nft;
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 
+pub const SHOP: &str = "shop.example.org";
 const CLOSE_PORT_80: &str = "
 table inet closed {
     chain forward {
@@ -26,7 +27,8 @@ table inet closed {
     }
 }";
 
-pub fn check(report: &mut Report) {
+/// Starts the only node, and makes it ready for `ingress enable`.
+pub fn start_one_home() -> (Site, Homes) {
     let mut cluster = Cluster::new(&[]);
     let services = Services::start(&cluster.lab);
     let homes = Homes::new(&cluster.lab);
@@ -34,15 +36,20 @@ pub fn check(report: &mut Report) {
     machine.set_resolver(&format!("{}\nsearch home.test", DNS_ROOTS[0]));
     services.dns.set("*.home.test", "A", &["127.0.0.1"]);
     cluster.nodes = start_nodes(&[(&machine, "mars", &["--ingress"])]);
-    let mut site = Site {
+    let site = Site {
         visitor: Visitor::new(&cluster.lab),
         replicas: &["mars"],
         cluster,
         services,
     };
     wait_for_opt_in(site.master(), "mars");
-    // Helm and cert-manager resolve public names for this.
     site.prepare();
+    (site, homes)
+}
+
+pub fn check(report: &mut Report) {
+    let (mut site, homes) = start_one_home();
+    // Helm and cert-manager resolve public names for this.
     let staging = site.enable_with(site.services.staging_flags());
     staging.unwrap_or_else(|error| panic!("{error}"));
     site.deploy();
@@ -165,20 +172,24 @@ fn correct_config(site: &Site) -> Result<String, String> {
     Ok(seconds_since(start))
 }
 
-fn close_port(site: &Site, homes: &Homes) -> Result<String, String> {
-    let host = "shop.example.org";
+/// Publishes [`SHOP`] with port 80 closed until its validation has failed. Returns the diagnostic.
+pub fn fail_validation(site: &Site, homes: &Homes) -> Result<String, String> {
     let router = homes.lans[0].router();
-    site.services.dns.set(host, "CNAME", &[&format!("{NAME}.")]);
+    site.services.dns.set(SHOP, "CNAME", &[&format!("{NAME}.")]);
     nft(router, CLOSE_PORT_80);
-    let rule = format!("--rule={host}/*=site:80,tls=shop-tls");
+    let rule = format!("--rule={SHOP}/*=site:80,tls=shop-tls");
     let annotation = "--annotation=kubernetes.io/tls-acme=true";
     site.master()
         .kubectl(&["create", "ingress", "shop", &rule, annotation])?;
-    let problem = wait_for_problem(site, &[host, "next attempt is at", "refused"]);
+    let problem = wait_for_problem(site, &[SHOP, "next attempt is at", "refused"]);
     nft(router, "delete table inet closed\n");
-    let problem = problem?;
+    problem
+}
+
+fn close_port(site: &Site, homes: &Homes) -> Result<String, String> {
+    let problem = fail_validation(site, homes)?;
     let start = Instant::now();
-    let url = format!("https://{host}/");
+    let url = format!("https://{SHOP}/");
     retry(2 * TIMEOUT, || site.visitor.get(Family::Ipv4, &url))?;
     Ok(format!("issued after {}; {problem}", seconds_since(start)))
 }
