@@ -1,13 +1,13 @@
 //! Each node has one CoreDNS pod, even after a rollout that skips a node.
 
-use hepto_tests::Node;
+use hepto_tests::{Node, guide};
 use serde_json::{Value, json};
 
 use crate::check::{retry, wait_for};
 use crate::cluster::Cluster;
 use crate::objects::{elements, get};
 use crate::report::Report;
-use crate::{TIMEOUT, pods};
+use crate::{TIMEOUT, guides, pods};
 
 const NAMESPACE: &str = "--namespace=kube-system";
 const DEPLOYMENT: &str = "deployment/coredns";
@@ -46,8 +46,9 @@ fn roll_out_without(master: &Node, node: &str) -> Result<Vec<String>, String> {
         pod
     };
     pods::apply(master, &[1, 2, 3].map(decoy))?;
-    let skewed = master
-        .kubectl(&["rollout", "restart", NAMESPACE, DEPLOYMENT])
+    let restart = guide::command("host/network.md#new-router-isp-or-home", "coredns");
+    let skewed = guides::run(master, &restart)
+        .map_err(|error| error.to_string())
         .and_then(|_| master.kubectl(&["rollout", "status", NAMESPACE, DEPLOYMENT, "--timeout=3m"]))
         .and_then(|_| ready_pods(master));
     master.kubectl(&["delete", NAMESPACE, "pods", "--selector=app=decoy"])?;

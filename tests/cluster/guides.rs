@@ -8,6 +8,7 @@ pub mod departure;
 pub mod disks;
 pub mod keys;
 mod machines;
+pub mod migration;
 pub mod recovery;
 
 use anyhow::Result;
@@ -39,13 +40,16 @@ fn follow(procedures: &[Procedure], report: &mut Report) -> Gitea {
     gitea
 }
 
-/// Runs a block on a master, with the lab's node names and the repository's examples.
-pub fn run(master: &Node, block: &str) -> Result<String> {
-    let script = block
-        .replace("grumpy", "mars")
+/// Replaces the guides' node names with the lab's.
+fn with_lab_names(text: &str) -> String {
+    text.replace("grumpy", "mars")
         .replace("sleepy", "venus")
         .replace("happy", "pluto")
-        .replace("/usr/share/hepto-node", REPOSITORY);
+}
+
+/// Runs a block on a master, with the lab's node names and the repository's examples.
+pub fn run(master: &Node, block: &str) -> Result<String> {
+    let script = with_lab_names(block).replace("/usr/share/hepto-node", REPOSITORY);
     terminal::run(master, &script)
 }
 

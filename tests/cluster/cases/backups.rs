@@ -144,6 +144,15 @@ fn departure_guides_with_gitea() {
 }
 
 #[test]
+fn migration_guide_with_gitea() {
+    run(
+        "The migration from Podman",
+        TEST_TIMEOUT,
+        guides::migration::check,
+    );
+}
+
+#[test]
 fn volume_incidents_with_gitea() {
     run(
         "Mistakes and faults with Gitea and PostgreSQL",

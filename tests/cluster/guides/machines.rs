@@ -6,6 +6,7 @@ use std::thread;
 use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::Node;
 
+use super::with_lab_names;
 use crate::cluster::{install_images, this_k3s};
 use crate::gitea::{DATABASE, FILES};
 use crate::life::world::{NAMESPACE, World, wait};
@@ -41,9 +42,7 @@ pub fn check_health(world: &World) -> Result<()> {
 /// Replaces the guides' names and directories with those of a node's machine. It has no systemd, so
 /// the caller stops and starts the node.
 pub fn adapt(node: &Node, text: &str) -> String {
-    text.replace("grumpy", "mars")
-        .replace("sleepy", "venus")
-        .replace("happy", "pluto")
+    with_lab_names(text)
         .replace("blog", NAMESPACE)
         .replace("acides", &node.spec.cluster)
         .replace("systemctl ", "true ")
