@@ -231,6 +231,8 @@ fn apply<'a>(
     let root = disk.directory;
     let target = disk.path;
     let was_read_only = disk.is_read_only()?;
+    // syncfs reports any file's writeback error once, however old. Discard those from before this restore.
+    let _ = fs::syncfs(root);
     // Deleting comes last if there is room: a surplus file may be the only intact copy of data that the repository has lost.
     let available = disk.available()?;
     let spare_bytes = available

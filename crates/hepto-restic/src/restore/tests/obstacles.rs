@@ -234,3 +234,31 @@ fn as_root_deletion_of_a_former_directory_does_not_enter_a_mount() {
         unmount(former.path.join("disk"), UnmountFlags::DETACH).unwrap();
     });
 }
+
+#[test]
+fn as_root_only_its_own_writeback_error_fails_a_restore() {
+    in_mount_namespace(|| {
+        let fixture = Fixture::new();
+        let run = |script: &str| {
+            let mut shell = std::process::Command::new("sh");
+            shell.args(["-ec", script]).current_dir(&fixture.data);
+            assert!(shell.status().unwrap().success(), "{script}");
+        };
+        run("head -c 1M /dev/urandom >file");
+        let (snapshot, _) = fixture.back_up(START);
+        let restore_to = |path| fixture.restore(snapshot, &fixture.data.join(path), None, None);
+        run("mkdir host volumes; mount -t tmpfs -o size=32m tmpfs host
+             truncate -s 64M host/image; mkfs.ext4 -q -b 4096 -O ^has_journal host/image
+             mount -o loop,errors=continue host/image volumes");
+        let fill_host = "! cat /dev/zero >host/filler";
+
+        run(fill_host);
+        run("cp file volumes/other; ! sync volumes/other");
+        run("rm host/filler");
+        restore_to("volumes/after").unwrap();
+
+        run(fill_host);
+        restore_to("volumes/during").unwrap_err();
+        run("rm host/filler; umount volumes; umount --lazy host");
+    });
+}
