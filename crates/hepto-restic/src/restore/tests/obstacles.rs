@@ -236,7 +236,7 @@ fn as_root_deletion_of_a_former_directory_does_not_enter_a_mount() {
 }
 
 #[test]
-fn as_root_only_its_own_writeback_error_fails_a_restore() {
+fn as_root_an_earlier_writeback_error_does_not_fail_a_restore() {
     in_mount_namespace(|| {
         let fixture = Fixture::new();
         let run = |script: &str| {
