@@ -1,5 +1,6 @@
 """Runs the episodes, while the visitor, the administrator and the observers run in threads."""
 
+import os
 import threading
 import time
 import traceback
@@ -32,6 +33,8 @@ class Run:
     def __init__(self, lab: Lab) -> None:
         self.lab, self.repository = lab, Repository(lab)
         sites = [Site(lab, namespace) for namespace in lab.settings.sites]
+        # Git never syncs the HEAD and config of a new repository, so an early power cut would leave them empty.
+        os.sync()
         provision.back_up(lab)
         self.recorder = Recorder(lab.settings.output / "history.jsonl")
         self.visitors = [
