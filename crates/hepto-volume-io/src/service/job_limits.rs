@@ -60,7 +60,7 @@ pub fn class(work: &Work) -> Class {
         | Work::StartGuard => Class::Inline,
         Work::Seed(_) => Class::Seed,
         // Backups wait for it, so it must not wait for their workers.
-        Work::Housekeeping | Work::Job(Job::Rekey(_)) => Class::Housekeeping,
+        Work::Housekeeping | Work::Maintenance | Work::Job(Job::Rekey(_)) => Class::Housekeeping,
         Work::Job(Job::UpdateStandby(_)) => Class::Standby,
         _ => Class::Background,
     }

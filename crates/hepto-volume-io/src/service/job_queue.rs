@@ -112,6 +112,9 @@ impl JobQueue {
             let first = now.boot + HOUSEKEEPING_DELAY;
             self.next_housekeeping.get_or_insert(first);
         }
+        if state.next_deferred_maintenance().is_some() {
+            due.push(Work::Maintenance);
+        }
 
         // Before the first member list, every connection would fail.
         let has_members = shared.requests.members().local_address().is_some();
@@ -344,6 +347,8 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
                 .map(|error| diagnostic!(E_BACKUP_FENCE::guard, error));
             state.set_problem(Subject::Guard, problem);
         }
+        // It reports its own failure.
+        Work::Maintenance => {}
         Work::Housekeeping => {
             if let Err(error) = result {
                 tracing::info!(%error, "cannot delete unused temporary data of volumes");

@@ -17,6 +17,7 @@ use hepto_volume::sandbox::Sandbox;
 use super::error::{Error, Result, failed};
 use super::key_change;
 use super::repositories;
+use super::repository_permit::Permit;
 use super::round::CACHE_DIR;
 use super::settings::{Paths, copy_path};
 use super::shared::Shared;
@@ -64,6 +65,7 @@ pub fn run(shared: &Shared, job: &Running) -> Result<Output> {
             return context.back_up(capture, SnapshotKind::Regular, None, &mut drop);
         }
         Work::StartGuard => context.0.start_guard()?,
+        Work::Maintenance => Permit::maintain_deferred(shared, cancel),
         Work::Housekeeping => {
             let result = context.clean_up();
             context.scrub();

@@ -166,6 +166,7 @@ fn write_assignment(shared: &Shared, volume: VolumeId) -> Result<()> {
     if !is_assigned {
         state.set_problem(Subject::Space(volume), None);
         state.set_problem(Subject::Maintenance(volume), None);
+        state.deferred_maintenance.remove(&volume);
     }
     let has_rejected_upload = state.problems.contains_key(&Subject::Space(volume));
     state.facts(volume).is_full = has_rejected_upload || matches!(result, Err(StoreError::Full(_)));

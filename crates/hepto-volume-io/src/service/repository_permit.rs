@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::{Error, Result};
 use super::shared::Shared;
-use super::state::{Session, Subject};
+use super::state::{DeferredMaintenance, Session, State, Subject};
 use super::worker_runner::{Runner, poll_until, wait_until};
 use super::{exports, repositories};
 use crate::worker::Priority;
@@ -111,18 +111,28 @@ impl<'a> Permit<'a> {
             {
                 return Ok(None);
             }
-            state.sessions.push(Session {
-                volume,
-                peer: shared.settings.name.clone(),
-                access: None,
-                cancel: cancel.clone(),
-            });
-            Ok(Some(Permit {
-                shared,
-                volume,
-                cancel,
-            }))
+            Ok(Some(Permit::local(shared, &mut state, volume, cancel)))
         })
+    }
+
+    /// Registers this node's own use of a free repository. Unlock `state` before dropping the permit.
+    fn local(
+        shared: &'a Shared,
+        state: &mut State,
+        volume: VolumeId,
+        cancel: &'a Cancel,
+    ) -> Permit<'a> {
+        state.sessions.push(Session {
+            volume,
+            peer: shared.settings.name.clone(),
+            access: None,
+            cancel: cancel.clone(),
+        });
+        Permit {
+            shared,
+            volume,
+            cancel,
+        }
     }
 
     fn runner(&self) -> Runner<'a> {
@@ -179,8 +189,8 @@ impl<'a> Permit<'a> {
     }
 
     /// Runs maintenance if it is due, if it has failed, or if the store is full. A backup node has
-    /// the password only after a session. If another repository is being maintained, the next
-    /// session tries again.
+    /// the password only after a session. If another session is in the way, maintenance is deferred:
+    /// an application's volumes arrive together, so the next backup would meet the same conflict.
     pub fn maintain(&self, password: &Password, is_full: bool) {
         let shared = self.shared;
         let volume = self.volume;
@@ -188,6 +198,7 @@ impl<'a> Permit<'a> {
             return;
         };
         let mut state = shared.state();
+        state.deferred_maintenance.remove(&volume);
         // A backup has fitted again, so the cause of the failure is gone.
         if !is_full && state.awaiting_space.remove(&volume) {
             state.maintenance_backoff.remove(&volume);
@@ -195,7 +206,7 @@ impl<'a> Permit<'a> {
         let has_failed = state.problems.contains_key(&Subject::Maintenance(volume));
         drop(state);
         if !(is_full || has_failed || info.health.maintenance_due(Timestamp::now()))
-            || !self.start_maintenance()
+            || !self.start_or_defer_maintenance(password, is_full)
         {
             return;
         }
@@ -226,6 +237,18 @@ impl<'a> Permit<'a> {
         repositories::refresh(shared, volume);
     }
 
+    /// Runs the deferred maintenance of one repository, if any can start.
+    pub fn maintain_deferred(shared: &'a Shared, cancel: &'a Cancel) {
+        let mut state = shared.state();
+        if let Some(volume) = state.next_deferred_maintenance()
+            && let Some(deferred) = state.deferred_maintenance.remove(&volume)
+        {
+            let permit = Permit::local(shared, &mut state, volume, cancel);
+            drop(state);
+            permit.maintain(&deferred.password, deferred.is_full);
+        }
+    }
+
     /// Scrubs a repository if its maintenance is overdue. That takes the place of maintenance, and
     /// yields like it. If the node is busy, the next call tries again.
     pub fn scrub(shared: &'a Shared, volume: VolumeId, cancel: &'a Cancel) {
@@ -243,18 +266,8 @@ impl<'a> Permit<'a> {
         if others.any(|other| other.blocks_maintenance(volume)) || state.has_operation(volume) {
             return;
         }
-        state.sessions.push(Session {
-            volume,
-            peer: shared.settings.name.clone(),
-            access: None,
-            cancel: cancel.clone(),
-        });
+        let permit = Permit::local(shared, &mut state, volume, cancel);
         drop(state);
-        let permit = Permit {
-            shared,
-            volume,
-            cancel,
-        };
         let result = permit
             .runner()
             .store::<()>(Operation::Scrub(volume), &mut || ());
@@ -268,16 +281,22 @@ impl<'a> Permit<'a> {
         repositories::refresh(shared, volume);
     }
 
-    fn start_maintenance(&self) -> bool {
+    /// Returns whether this session may now run maintenance.
+    fn start_or_defer_maintenance(&self, password: &Password, is_full: bool) -> bool {
         let mut state = self.shared.state();
-        let is_own = |session: &Session| session.cancel.is_same(self.cancel);
-        let mut others = state.sessions.iter().filter(|other| !is_own(other));
         let backoff = state.maintenance_backoff.get(&self.volume);
-        if others.any(|other| other.blocks_maintenance(self.volume))
-            || backoff.is_some_and(|until| boot_time() < *until)
+        if backoff.is_some_and(|until| boot_time() < *until)
             || state.has_operation(self.volume)
             || self.cancel.is_cancelled()
         {
+            return false;
+        }
+        let is_own = |session: &Session| session.cancel.is_same(self.cancel);
+        let mut others = state.sessions.iter().filter(|other| !is_own(other));
+        if others.any(|other| other.blocks_maintenance(self.volume)) {
+            let password = password.clone();
+            let deferred = DeferredMaintenance { password, is_full };
+            state.deferred_maintenance.insert(self.volume, deferred);
             return false;
         }
         let own = state.sessions.iter_mut().filter(|session| is_own(session));
@@ -288,7 +307,12 @@ impl<'a> Permit<'a> {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        let sessions = &mut self.shared.state().sessions;
-        sessions.retain(|session| !session.cancel.is_same(self.cancel));
+        let mut state = self.shared.state();
+        state
+            .sessions
+            .retain(|session| !session.cancel.is_same(self.cancel));
+        if state.next_deferred_maintenance().is_some() {
+            self.shared.wakeup.wake();
+        }
     }
 }

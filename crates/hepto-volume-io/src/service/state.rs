@@ -12,6 +12,7 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
+use hepto_restic::Password;
 use hepto_rpc::Cancel;
 use hepto_volume::core::node::{Access, Capture, Denied, Gate, Job, Node, Saved};
 use hepto_volume::directory_identity::create_private_directory;
@@ -40,6 +41,8 @@ pub enum Work {
     StartGuard,
     /// Deletes unused temporary data, and scrubs idle repositories.
     Housekeeping,
+    /// Runs one [`DeferredMaintenance`].
+    Maintenance,
 }
 
 impl Work {
@@ -53,7 +56,7 @@ impl Work {
             Work::Scheduled(capture) | Work::Seed(capture) => {
                 capture.volumes.iter().map(|(id, _)| *id).collect()
             }
-            Work::StartGuard | Work::Housekeeping => Vec::new(),
+            Work::StartGuard | Work::Housekeeping | Work::Maintenance => Vec::new(),
         }
     }
 }
@@ -83,6 +86,13 @@ impl Session {
     pub fn blocks_maintenance(&self, volume: VolumeId) -> bool {
         self.volume == volume || self.access.is_none()
     }
+}
+
+/// Maintenance that was due after a backup, and waits for another session to end.
+pub struct DeferredMaintenance {
+    pub password: Password,
+    /// Whether that backup found the store full.
+    pub is_full: bool,
 }
 
 /// What a problem is about. Each subject has at most one.
@@ -128,6 +138,7 @@ pub struct State {
     pub sessions: Vec<Session>,
     /// The number of workers that verify uploads.
     pub verifying: usize,
+    pub deferred_maintenance: BTreeMap<VolumeId, DeferredMaintenance>,
     /// The boot time before which a repository gets no maintenance.
     pub maintenance_backoff: BTreeMap<VolumeId, Duration>,
     /// The repositories whose maintenance failed while the store was full.
@@ -181,6 +192,7 @@ impl State {
             running: Vec::new(),
             sessions: Vec::new(),
             verifying: 0,
+            deferred_maintenance: BTreeMap::new(),
             maintenance_backoff: BTreeMap::new(),
             awaiting_space: BTreeSet::new(),
             arrivals: Vec::new(),
@@ -327,7 +339,7 @@ impl State {
                 Work::Job(job) => jobs.contains(job),
                 Work::Scheduled(capture) => backups.0.iter().any(|(wanted, _)| wanted == capture),
                 Work::Seed(capture) => backups.1.iter().any(|(wanted, _)| wanted == capture),
-                Work::StartGuard | Work::Housekeeping => true,
+                Work::StartGuard | Work::Housekeeping | Work::Maintenance => true,
             };
             if !is_wanted {
                 running.cancel.cancel();
@@ -364,6 +376,14 @@ impl State {
     pub fn has_operation(&self, volume: VolumeId) -> bool {
         self.node.assignment(volume).is_some_and(|own| {
             own.backup.is_some() || own.restore.is_some() || own.version.phase != Phase::Active
+        })
+    }
+
+    /// Returns a repository whose deferred maintenance no session blocks.
+    pub fn next_deferred_maintenance(&self) -> Option<VolumeId> {
+        self.deferred_maintenance.keys().copied().find(|volume| {
+            let mut sessions = self.sessions.iter();
+            !sessions.any(|session| session.blocks_maintenance(*volume))
         })
     }
 

@@ -5,6 +5,7 @@ mod access;
 mod backups;
 mod disks;
 mod fences;
+mod maintenance;
 mod protection;
 mod released;
 mod rounds;
