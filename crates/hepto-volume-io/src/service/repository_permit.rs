@@ -262,8 +262,7 @@ impl<'a> Permit<'a> {
             return;
         }
         let mut state = shared.state();
-        let mut others = state.sessions.iter();
-        if others.any(|other| other.blocks_maintenance(volume)) || state.has_operation(volume) {
+        if state.is_maintenance_blocked(volume) || state.has_operation(volume) {
             return;
         }
         let permit = Permit::local(shared, &mut state, volume, cancel);

@@ -381,10 +381,13 @@ impl State {
 
     /// Returns a repository whose deferred maintenance no session blocks.
     pub fn next_deferred_maintenance(&self) -> Option<VolumeId> {
-        self.deferred_maintenance.keys().copied().find(|volume| {
-            let mut sessions = self.sessions.iter();
-            !sessions.any(|session| session.blocks_maintenance(*volume))
-        })
+        let mut volumes = self.deferred_maintenance.keys().copied();
+        volumes.find(|volume| !self.is_maintenance_blocked(*volume))
+    }
+
+    pub fn is_maintenance_blocked(&self, volume: VolumeId) -> bool {
+        let mut sessions = self.sessions.iter();
+        sessions.any(|session| session.blocks_maintenance(volume))
     }
 
     /// Returns whether a guard is needed.
