@@ -14,7 +14,7 @@ from test_soak import FAILOVER, Scenario
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests/cluster"))
 
-from soak import administrator, alerts, checker, history  # noqa: E402
+from soak import administrator, checker, history  # noqa: E402
 
 CATALOG = "".join(path.read_text("utf-8") for path in (ROOT / "crates/hepto-diagnostic/catalog").glob("*.toml"))
 BACKUP = "1970-01-01T00:01:00Z"
@@ -150,7 +150,7 @@ class AdministratorTest(unittest.TestCase):
         self.administrator = administrator.Administrator(self.lab, Mock())
 
     def commands(self, message: str = "") -> list[str]:
-        self.administrator.pending += alerts.parse(message)
+        self.administrator.receive(message)
         with patch.object(administrator, "run_command", return_value=Mock(code=0)) as run_command:
             self.administrator.handle_alerts()
         return [call.args[2] for call in run_command.call_args_list]
@@ -158,6 +158,26 @@ class AdministratorTest(unittest.TestCase):
     def test_lost_home_takes_one_command(self) -> None:
         fix = catalog("W-NOTIFY-OFFLINE.applications", "fix", commands="`hepto-node volume failover --all-from venus`")
         self.assertEqual(self.commands(f"venus is offline\nFix: {fix} [W-NOTIFY-OFFLINE]"), ["volume failover --all-from venus"])
+
+    def destroy_after_brief_return(self) -> None:
+        fix = catalog("W-NOTIFY-OFFLINE.applications", "fix", commands="`hepto-node volume failover --all-from venus`")
+        self.lab.is_in_service.return_value = True
+        self.assertEqual(self.commands(f"venus is offline\nFix: {fix} [W-NOTIFY-OFFLINE]"), [])
+        self.lab.is_in_service.return_value = False
+        self.administrator.destroyed.add("venus")
+
+    def test_unresolved_outage_is_followed_up(self) -> None:
+        self.destroy_after_brief_return()
+        self.assertEqual(self.commands("Resolved: pluto is online again"), [])
+        with patch.object(administrator, "FOLLOW_UP_INTERVAL", 0):
+            self.assertEqual(self.commands(), ["volume failover --all-from venus"])
+            self.assertEqual(self.commands(), [])
+
+    def test_resolved_outage_needs_a_new_notification(self) -> None:
+        self.destroy_after_brief_return()
+        with patch.object(administrator, "FOLLOW_UP_INTERVAL", 0):
+            self.assertEqual(self.commands("Resolved: pluto is online again\n\nResolved: venus is online again"), [])
+        self.assertEqual(self.administrator.destroyed, {"venus"})
 
     def test_failback_and_discard_wait_for_their_node(self) -> None:
         fix = catalog("text.group_failback_first", "en", node="venus", fix=catalog("text.group_discard", "en", node="venus"))

@@ -8,6 +8,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from . import alerts
@@ -20,6 +21,7 @@ from .processes import Result, StepError
 
 RETRY_INTERVAL = 30
 MAX_ATTEMPTS = 12
+FOLLOW_UP_INTERVAL = 300
 # Until then, it waits for the other nodes. The short faults end earlier.
 ATTEMPTS_BEFORE_FORCE = 5
 NOTHING_TO_DO = ("is still reachable and has the data", "has no diverged data", "no operation is in progress")
@@ -35,6 +37,14 @@ def run_command(recorder: Recorder, node: Node, arguments: str, repairs: str | N
     return result
 
 
+@dataclass
+class Outage:
+    """A node that was reported as offline, and not yet as online again."""
+
+    alerts: list[Alert]
+    checked_at: float
+
+
 class Administrator:
     def __init__(self, lab: Lab, recorder: Recorder) -> None:
         self.lab, self.recorder = lab, recorder
@@ -44,9 +54,10 @@ class Administrator:
         # Destroyed nodes whose notification has not been handled yet.
         self.destroyed: set[str] = set()
         self.flapping: set[str] = set()
+        self.outages: dict[str, Outage] = {}
 
     def listen(self) -> None:
-        receive = self._receive
+        receive = self.receive
 
         class Webhook(BaseHTTPRequestHandler):
             def do_POST(self) -> None:
@@ -57,12 +68,33 @@ class Administrator:
 
         threading.Thread(target=ThreadingHTTPServer(WEBHOOK, Webhook).serve_forever, daemon=True).start()
 
-    def _receive(self, message: str) -> None:
+    def receive(self, message: str) -> None:
         self.recorder.record("notification", text=message)
+        received = alerts.parse(message)
+        for node in alerts.returned_nodes(message):
+            self.outages.pop(node, None)
+        for node in {alert.offline_node for alert in received if alert.offline_node}:
+            self.outages[node] = Outage([alert for alert in received if alert.offline_node == node], time.monotonic())
+        self._enqueue(received)
+
+    def _enqueue(self, new: list[Alert]) -> None:
         # The other repairs need a master.
-        self.pending += sorted(alerts.parse(message), key=lambda alert: "takeover" not in (alert.repair or ""))
+        self.pending += sorted(new, key=lambda alert: "takeover" not in (alert.repair or ""))
+
+    def _follow_up(self) -> None:
+        """A node that returns too briefly to resolve its alert is not reported again."""
+        now = time.monotonic()
+        unresolved = []
+        for node, outage in list(self.outages.items()):
+            if now >= outage.checked_at + FOLLOW_UP_INTERVAL:
+                outage.checked_at = now
+                if node in self.destroyed:
+                    unresolved += outage.alerts
+        self._enqueue(unresolved)
 
     def handle_alerts(self) -> None:
+        if not self.pending:
+            self._follow_up()
         for alert in [alert for alert in self.deferred if not self._must_wait(alert)]:
             self.deferred.remove(alert)
             self.pending.append(alert)

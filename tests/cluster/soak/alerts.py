@@ -40,6 +40,10 @@ def parse(message: str) -> list[Alert]:
     return alerts
 
 
+def returned_nodes(message: str) -> list[str]:
+    return re.findall(r"^Resolved: (\S+) is online again", message, re.MULTILINE)
+
+
 def similar_commands(commands: list[str], notes: str) -> list[str]:
     """A group of similar problems has the fix of the first one, and the names of the others."""
     similar = re.search(r"^likewise: (.+?)(?: and \d+ more)?$", notes, re.MULTILINE)
