@@ -1,6 +1,6 @@
 //! A cluster over time: outages, address changes and long absences.
 
-use hepto_mesh::core::{Saved, SavedMember};
+use hepto_mesh::core::{GossipState, Input, Saved, SavedMember};
 
 use crate::router::Router;
 use crate::seeds;
@@ -134,6 +134,22 @@ fn a_peer_without_contact_for_30_days_is_dormant_and_its_hello_wakes_it() {
     );
     world.boot(2);
     world.wait_connected(seconds(3), "awake", &[0, 1, 2]);
+}
+
+#[test]
+fn gossip_state_of_a_dormant_peer_applies_when_it_wakes() {
+    let mut world = connected_cluster(7, 2);
+    world.advance(seconds(10));
+    world.kill(1);
+    world.kill(0);
+    make_dormant(&mut world, 0, |_| true);
+    world.boot(0);
+    assert!(world.nodes[0].report(world.now).members[0].dormant);
+    world.input(0, Input::GossipState(name("n1"), GossipState::Alive));
+    world.boot(1);
+    world.wait_connected(seconds(3), "awake", &[0, 1]);
+    let members = world.nodes[0].report(world.now).members;
+    assert_eq!(members[0].gossip, GossipState::Alive);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use hepto_diagnostic::Code;
-use hepto_mesh::core::{KnownMaster, Settings, Succession};
+use hepto_mesh::core::{GossipState, Input, KnownMaster, Settings, Succession};
 use rand_core::Rng;
 
 use crate::seeds;
@@ -122,6 +122,20 @@ fn returning_master_stops_and_stays_stopped() {
             known_master(&world, 0).generation,
             world.nodes[master].settings.restored
         );
+    });
+}
+
+/// Gossip takes minutes to detect a failure, so it may report no change during a takeover.
+#[test]
+fn gossip_state_survives_a_new_generation() {
+    seeds(1, |seed| {
+        let mut world = World::cluster(seed, 2, 1);
+        let snapshot = start(&mut world);
+        world.input(1, Input::GossipState(name("n0"), GossipState::Alive));
+        destroy(&mut world, 0);
+        take_over(&mut world, &snapshot, Some(1), &[1]);
+        let members = world.nodes[1].report(world.now).members;
+        assert_eq!(members[0].gossip, GossipState::Alive);
     });
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use zeroize::Zeroizing;
 
-use super::event::{Effect, Output, Peer, PeerChange};
+use super::event::{Effect, GossipState, Output, Peer, PeerChange};
 use super::keyring::Keyring;
 use super::peer_state::{PeerState, generations};
 use super::peer_store::{Entry, PeerStore};
@@ -18,6 +18,9 @@ use hepto_base::name::NodeName;
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     pub peers: BTreeMap<[u8; 32], PeerState>,
+    /// The last gossip state of each known node. Gossip reports only changes, so this must outlive
+    /// a [`PeerState`], which a new key or generation replaces and a dormant node lacks.
+    pub gossip: BTreeMap<NodeName, GossipState>,
     holders: BTreeMap<Ipv4Addr, NodeName>,
     hosts: Vec<(NodeName, Vec<IpAddr>)>,
 }
@@ -52,6 +55,10 @@ impl Membership {
         self.peers
             .values_mut()
             .find(|state| state.peer.name == *name)
+    }
+
+    pub fn gossip_state(&self, peer: &Peer) -> GossipState {
+        self.gossip.get(&peer.name).copied().unwrap_or_default()
     }
 
     /// Handles a tokenless HELLO from this boot ID. Returns the peer if it does not receive our
@@ -101,6 +108,7 @@ impl Membership {
         now: Instant,
     ) -> Vec<Output> {
         self.assign_addresses(store, master);
+        self.gossip.retain(|name, _| store.get(name).is_some());
         let active = store.entries().filter(|entry| !entry.is_dormant(now));
         let wanted: BTreeMap<[u8; 32], (Peer, u8)> = active
             .map(|entry| self.peer(entry, store, keyring, now))

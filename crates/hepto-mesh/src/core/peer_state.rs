@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::event::{GossipState, Peer, Session};
+use super::event::{Peer, Session};
 use super::offline_timeout::{LIVENESS_TIMEOUT, SESSION_LIFETIME};
 use super::peer_store::PeerStore;
 use super::relay_state::Relayed;
@@ -65,7 +65,6 @@ pub(super) struct PeerState {
     pub peer: Peer,
     /// Whether the tunnel has added the peer.
     pub ready: bool,
-    pub gossip: GossipState,
     /// The peer's boot ID, and when it was last seen.
     pub boot: Option<([u8; 8], Instant)>,
     /// Whether the session was live at the last check.
@@ -111,7 +110,6 @@ impl PeerState {
             peer,
             generations: 0,
             ready: false,
-            gossip: GossipState::Absent,
             boot: None,
             up: false,
             established: None,

@@ -385,12 +385,12 @@ impl Core {
 
     /// Contacts a node immediately when gossip suspects it. Gossip itself never removes a peer.
     pub(super) fn on_gossip_state(&mut self, name: &NodeName, gossip: GossipState, now: Instant) {
-        let Some(state) = self.membership.by_name_mut(name) else {
+        if self.store.get(name).is_none() {
             return;
-        };
-        let became_suspect = gossip == GossipState::Suspect && state.gossip != GossipState::Suspect;
-        state.gossip = gossip;
-        if became_suspect {
+        }
+        let previous = self.membership.gossip.insert(name.clone(), gossip);
+        let became_suspect = gossip == GossipState::Suspect && previous != Some(gossip);
+        if became_suspect && let Some(state) = self.membership.by_name(name) {
             let public_key = state.peer.public_key;
             self.connect_peer(&public_key, now);
         }

@@ -234,7 +234,9 @@ impl Core {
                 .and_then(|state| state.established)
                 .map(|established| now.saturating_duration_since(established)),
             live: state.is_some_and(|state| state.is_live(now)),
-            gossip: state.map(|state| state.gossip).unwrap_or_default(),
+            gossip: state
+                .map(|state| self.membership.gossip_state(&state.peer))
+                .unwrap_or_default(),
             last_seen: entry.last_seen.map(|at| now.saturating_duration_since(at)),
             provisional: !entry.is_confirmed(),
             dormant: state.is_none(),

@@ -186,7 +186,8 @@ impl Core {
     /// members, but slowly. So the responses to relay requests count instead while the loss is
     /// recent, and if gossip sees nobody.
     fn seen_elsewhere(&self, state: Option<&PeerState>, now: Instant) -> Option<bool> {
-        let is_alive = |state: &PeerState| state.gossip == GossipState::Alive;
+        let is_alive =
+            |state: &PeerState| self.membership.gossip_state(&state.peer) == GossipState::Alive;
         let is_seen = state.is_some_and(is_alive);
         let by_relays = state.and_then(|state| {
             let statuses = state.relay_statuses();
