@@ -7,7 +7,7 @@ place=target/vm/$name
 
 # What the tests use, beside a minimal Debian that boots.
 packages="systemd systemd-sysv dbus udev kmod procps util-linux iproute2 iputils-ping nftables iptables ethtool
-    wireguard-tools libfaketime iperf3 jq python3-minimal libpython3-stdlib openssl ca-certificates xfsprogs"
+    wireguard-tools libfaketime iperf3 jq python3-minimal libpython3-stdlib openssl ca-certificates xfsprogs btrfs-progs"
 kernel_package=linux-image-cloud-amd64
 release=$name architecture=amd64
 case $name in

@@ -22,9 +22,10 @@ setting() { sed -n "s/^# $2: //p" "/share/tests/$1.sh" | head -n 1; }
 
 # The tests' programs have been told at their build where they and the schemas will lie.
 folder=$(cat /share/folder) repository=$(cat /share/repository)
-mkdir -p "$folder" "$repository/tests" "$repository/docs/reference/schema"
-mount --bind /share/programs "$folder"
-mount --bind /share/schema "$repository/docs/reference/schema"
+mkdir -p "$(dirname "$folder")" "$repository/tests" "$repository/docs/reference"
+# The sandbox tests mount overlays on /opt and /var, which would hide bind mounts for a repository there.
+ln -sfn /share/programs "$folder"
+ln -sfn /share/schema "$repository/docs/reference/schema"
 
 if [ ! -e "$place" ]; then
     mkdir -p "$place"
