@@ -58,7 +58,8 @@ in_mars 'tail /dev/zero' || code=$?
 [ $code = 137 ] || fail "the hog ended with $code"
 kill -0 $outside
 kill $outside
-status mars '.limits.memory_bytes.hit >= 1'
+# The node reads the kernel log once a second.
+within 10 "the kill is counted" status mars '.limits.memory_bytes.hit >= 1'
 told 'limit +memory .* of 1.0 GiB, 1 processes? killed'
 dmesg | grep 'Memory cgroup out of memory' | tail -n 1
 unharmed
