@@ -258,6 +258,20 @@ fn interrupted_disk_move_loses_no_data() {
 }
 
 #[test]
+fn image_keeps_timestamps_although_the_host_defaults_to_small_inodes() {
+    on_host(async {
+        let defaults = "[fs_types]\next4 = {\nfeatures = has_journal,extent\ninode_size = 128\n}\n";
+        fs::write("/etc/mke2fs.conf", defaults)?;
+        let (node, sandbox) = start_with_limit(256).await?;
+        // A time in 2040.
+        node.shell("touch --date=@2208988800.123456789 /var/lib/kubelet/file")?;
+        let time = node.shell("stat --format=%.9Y /var/lib/kubelet/file")?;
+        ensure!(time == "2208988800.123456789", "{time}");
+        stop_and_verify(&node, sandbox).await
+    });
+}
+
+#[test]
 fn disk_limit_below_usage_is_rejected_without_data_loss() {
     on_host(async {
         let mut node = new_node()?;

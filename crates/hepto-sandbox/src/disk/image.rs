@@ -21,6 +21,9 @@ const MAX_RESERVE_PERCENT: f64 = 5.0;
 /// The group that may use the reserved blocks (`resgid`), see [`super::reserve_group`]. Any unused
 /// number would do. It is also the user who may (`resuid`), in place of root.
 pub const GROUP: u32 = 2_147_483_647;
+/// The size of an inode, in bytes. The host's `mke2fs.conf` may select 128, which has no room for
+/// nanoseconds or for dates after 2038.
+pub const INODE_SIZE: u64 = 256;
 
 /// Creates and locks a sparse file for a loop device.
 pub fn create_sparse(path: &Path, size: u64) -> io::Result<OwnedFd> {
@@ -46,6 +49,7 @@ pub fn create(path: &Path, size: u64) -> Result<(), Error> {
     let mkfs = Command::new("mkfs.ext4")
         .args(arguments)
         .arg(format!("{reserve_percent:.2}"))
+        .args(["-I", &INODE_SIZE.to_string()])
         .arg(path)
         .stdin(file)
         .output();

@@ -23,8 +23,6 @@ const HOST_RESERVE_BYTES: u64 = 1 << 30;
 /// ext4's own reserve. ext4 keeps the reserve's percentage when it grows, so an image that was once
 /// small reserves far more than k3s needs.
 const MAX_RESERVE_BYTES: u64 = image::RESERVE_BYTES + (64 << 20);
-/// The size of an inode on the disk, in bytes (the default of mke2fs).
-const INODE_SIZE: u64 = 256;
 
 /// Disk usage and capacity of the pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,7 +140,7 @@ impl FsStats {
             available: f_bavail * f_frsize,
             ballast: ballast::size(root),
             volumes,
-            inode_tables: f_files * INODE_SIZE,
+            inode_tables: f_files * image::INODE_SIZE,
             read_only: f_flag.contains(StatVfsMountFlags::RDONLY),
         })
     }
