@@ -123,8 +123,9 @@ fn spawn(name: &str, directory: &Path, log: &Path) -> Child {
         ])
         // A shell runs as PID 1 and reaps orphans, like a host's init.
         .args(["sh", "-c", "\"$@\"; exit $?", "sh"])
-        // Under nohup or in a background job, these would stay ignored in every child.
-        .args(["env", "--default-signal=HUP,INT,QUIT"])
+        // nohup, a background job and the unshare of util-linux 2.36 and 2.37 leave these
+        // ignored in every child.
+        .args(["env", "--default-signal=HUP,INT,QUIT,TERM"])
         .arg(test)
         .args([
             "--exact",
