@@ -32,6 +32,11 @@ pub fn cannot_start(status: &Value) -> bool {
     START_ERRORS.contains(&text(status, "/state/waiting/reason"))
 }
 
+/// Whether a pod's volumes are mounted and its sandbox exists. Events about those are then outdated.
+pub fn has_sandbox(pod: &Value) -> bool {
+    condition(pod, "PodReadyToStartContainers", "True").is_some()
+}
+
 /// Returns the crash loop or start error of the first container that has one. `crash_loops`
 /// observes them all.
 pub fn crash(object: &Value, crash_loops: &mut CrashLoops) -> Option<Diagnostic> {

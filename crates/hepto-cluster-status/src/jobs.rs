@@ -42,6 +42,8 @@ struct Failure {
     /// The Job has given up.
     is_final: bool,
     cause: Text,
+    /// When the Event in `cause` last occurred.
+    warned_at: Option<Timestamp>,
     nodes: BTreeSet<String>,
 }
 
@@ -49,7 +51,7 @@ struct Failure {
 #[derive(Default)]
 pub struct Jobs {
     pods: BTreeMap<Key, Pods>,
-    /// The pods that have not started, and the Jobs without a pod, with what is reported for them.
+    /// The pods without a sandbox, and the Jobs without a pod, with what is reported for them.
     pending: BTreeMap<Key, Key>,
     /// The newest failure of each CronJob, and that of each other Job.
     failures: BTreeMap<Key, Failure>,
@@ -91,7 +93,9 @@ impl Jobs {
         }
         let cause = cause::of_pod(pod);
         pods.stuck = Some(cause.clone());
-        self.pending.insert(Key::of("Pod", pod), owner.clone());
+        if !cause::has_sandbox(pod) {
+            self.pending.insert(Key::of("Pod", pod), owner.clone());
+        }
         // The pods of a workflow engine have no Job. Their results are that engine's business.
         if owner.kind != "Job" {
             let failure = Failure {
@@ -99,6 +103,7 @@ impl Jobs {
                 owner: None,
                 is_final: false,
                 cause,
+                warned_at: None,
                 nodes: pods.nodes.clone(),
             };
             self.failures.insert(owner, failure);
@@ -152,6 +157,7 @@ impl Jobs {
             owner,
             is_final: has("Failed").is_some(),
             cause,
+            warned_at: None,
             nodes: pods.nodes,
         };
         let known = self.failures.get(&reported);
@@ -172,7 +178,10 @@ impl Jobs {
     pub fn add_warning(&mut self, object: &Key, warning: &Text, time: Option<Timestamp>) {
         let reported = self.pending.get(object);
         if let Some(failure) = reported.and_then(|key| self.failures.get_mut(key)) {
-            failure.cause = warning.clone();
+            if time >= failure.warned_at {
+                failure.cause = warning.clone();
+                failure.warned_at = time;
+            }
         } else if let Some(cron_job) = self.cron_jobs.get_mut(object) {
             cron_job.add_rejection(time, warning);
         }

@@ -145,9 +145,9 @@ impl Scan {
                 kind: text(event, "/involvedObject/kind").into(),
                 name: text(event, "/involvedObject/name").into(),
             };
-            self.workloads.add_warning(&object, &warning);
-            self.jobs
-                .add_warning(&object, &warning, time(&event["lastTimestamp"]));
+            let last_seen = time(&event["lastTimestamp"]);
+            self.workloads.add_warning(&object, &warning, last_seen);
+            self.jobs.add_warning(&object, &warning, last_seen);
         }
     }
 

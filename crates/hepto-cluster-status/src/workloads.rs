@@ -37,6 +37,8 @@ struct Workload {
     cause: Option<Text>,
     /// Explains more than `cause`, which then only says that a container waits.
     warning: Option<Text>,
+    /// When the Event in `warning` last occurred.
+    warned_at: Option<Timestamp>,
     crash: Option<Diagnostic>,
 }
 
@@ -64,7 +66,7 @@ struct Stall {
 #[derive(Default)]
 pub struct Workloads {
     all: BTreeMap<Key, Workload>,
-    /// The pods that have not started, with their workloads.
+    /// The pods that wait for their volumes or their sandbox, with their workloads.
     pending_pods: BTreeMap<Key, Key>,
     /// The objects that own a workload, which is reported in their place.
     parents: BTreeSet<Key>,
@@ -189,18 +191,21 @@ impl Workloads {
         } else {
             workload.cause.get_or_insert_with(|| cause::of_pod(pod));
         }
-        if phase == "Pending" && node.is_some() {
+        if phase == "Pending" && node.is_some() && !cause::has_sandbox(pod) {
             self.pending_pods.insert(Key::of("Pod", pod), key);
         }
     }
 
-    /// Takes the explanation in a warning Event about `object`.
-    pub fn add_warning(&mut self, object: &Key, warning: &Text) {
+    /// Takes the explanation in a warning Event about `object`, and when it last occurred. The
+    /// latest one wins, because an Event outlives its cause.
+    pub fn add_warning(&mut self, object: &Key, warning: &Text, time: Option<Timestamp>) {
         let owner = self.pending_pods.get(object);
         if let Some(workload) = self.all.get_mut(owner.unwrap_or(object))
             && (owner.is_some() || workload.missing() > 0)
+            && time >= workload.warned_at
         {
             workload.warning = Some(warning.clone());
+            workload.warned_at = time;
         }
     }
 

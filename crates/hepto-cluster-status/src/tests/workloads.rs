@@ -412,3 +412,49 @@ fn output_of_a_mount_helper_is_not_quoted() {
     cluster.expect(UNAVAILABLE, &[]);
     assert!(cluster.poll()[0].what.ends_with("failed for volume \"a\""));
 }
+
+/// Returns a failed mount of the pod that last occurred at this second.
+fn failed_mount(message: &str, second: u8) -> (&'static str, Value) {
+    let mut event = event("Pod", "web-5d9-x", "FailedMount", message);
+    event["lastTimestamp"] = format!("1970-01-01T00:00:{second:02}Z").into();
+    ("events", event)
+}
+
+/// Returns a cluster with these Events, whose only pod belongs to a Deployment or runs once.
+fn cluster_with_events(
+    restart_policy: &str,
+    status: Value,
+    events: &[(&'static str, Value)],
+) -> Cluster {
+    let mut cluster = Cluster::with(events);
+    let mut pod = pod(status);
+    pod["spec"]["restartPolicy"] = restart_policy.into();
+    cluster.objects.insert("pods", vec![pod]);
+    cluster
+}
+
+#[test]
+fn latest_event_is_the_cause_in_any_order() {
+    let recurring = failed_mount("secret \"keys\" not found", 50);
+    let transient = failed_mount("failed to fetch token", 2);
+    for (restart_policy, code) in [("Always", UNAVAILABLE), ("Never", JOB)] {
+        for events in [[&recurring, &transient], [&transient, &recurring]] {
+            cluster_with_events(restart_policy, creating(), &events.map(Clone::clone))
+                .expect(code, &["secret \"keys\" not found"]);
+        }
+    }
+}
+
+#[test]
+fn failed_mount_is_no_cause_once_the_pod_has_a_sandbox() {
+    for (restart_policy, code) in [("Always", UNAVAILABLE), ("Never", JOB)] {
+        let mut status = creating();
+        status["conditions"] = json!([{ "type": "PodReadyToStartContainers", "status": "True" }]);
+        cluster_with_events(
+            restart_policy,
+            status,
+            &[failed_mount("failed to fetch token", 2)],
+        )
+        .expect(code, &["ContainerCreating"]);
+    }
+}
