@@ -11,6 +11,7 @@ use hepto_tests::{Node, Webhook, find_by};
 use serde_json::Value;
 
 use crate::check::{eventually, retry};
+use crate::cluster::Cluster;
 use crate::gitea::{DATABASE, FILES, Gitea};
 use crate::replication::homes::{self, Provisioner};
 use crate::report::{ROWS_ENV, Report, selected_rows};
@@ -61,12 +62,18 @@ spec:
         - {name: main, image: 'hepto.test/pod:1', command: [/pod, no-such-command], readinessProbe: {tcpSocket: {port: 80}}}
 ";
 
-/// Runs the selected rows, with the real delays.
-pub fn check(report: &mut Report) {
+/// Starts three homes that have nothing to report.
+fn start_cluster() -> Cluster {
     let cluster = homes::start(Provisioner::Enabled);
     homes::wait_until_ready(&cluster);
     // Volumes without a snapshot are a warning.
     cluster.master().run(&["snapshot", "now"]).success();
+    cluster
+}
+
+/// Runs the selected rows, with the real delays.
+pub fn check(report: &mut Report) {
+    let cluster = start_cluster();
     let webhook = Webhook::start(&cluster.lab);
     let mut gitea = Gitea::install(cluster, "forge", "mars", "mars");
     report.step("`notify add` suggests a sender in another home", || {

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::{Node, Webhook};
 
-use super::MINUTE;
+use super::{MINUTE, start_cluster};
 use crate::apps::apply_manifest;
 use crate::check::eventually;
 use crate::gitea::{DATABASE, FILES, Gitea};
-use crate::replication::homes::{self, Provisioner};
 use crate::report::Report;
 use crate::terminal;
 
@@ -60,8 +59,7 @@ struct Received {
 }
 
 pub fn check(report: &mut Report) {
-    let cluster = homes::start(Provisioner::Enabled);
-    homes::wait_until_ready(&cluster);
+    let cluster = start_cluster();
     let webhook = Webhook::start(&cluster.lab);
     let mut gitea = Gitea::install(cluster, "forge", "mars", "mars");
     prepare(&gitea, &webhook).expect("the cluster is prepared");
