@@ -18,7 +18,7 @@ fuzz_target!(|data: &[u8]| {
     {
         drop(Endpoint::parse(&String::from_utf8_lossy(line)));
         if let Ok(push) = serde_json::from_slice(line) {
-            notifier.on_push("venus", push, now);
+            drop(notifier.on_push("venus", push, now));
         }
         for action in notifier.poll(now) {
             if let Action::Deliver(delivery) = action {

@@ -65,8 +65,7 @@ impl Service {
     pub fn serve(self: &Arc<Self>, requests: &hepto_rpc::Service) {
         let service = self.clone();
         requests.handle(move |call, push: Push| {
-            service.update(|notifier, now| notifier.on_push(call.peer.as_str(), push, now));
-            Ok(())
+            service.update(|notifier, now| notifier.on_push(call.peer.as_str(), push, now))
         });
         let service = self.clone();
         requests.handle(move |_, Test(name)| {

@@ -309,7 +309,7 @@ impl Simulation {
         }
         let now = self.clock(to);
         let push = serde_json::from_slice(json).unwrap();
-        self.machines[to].notifier.on_push(NODES[from].0, push, now);
-        Ok(())
+        let receiver = &mut self.machines[to].notifier;
+        Ok(receiver.on_push(NODES[from].0, push, now)?)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hepto_base::{Backoff, Timestamp};
-use hepto_rpc::{Request, SyncPolicy, SyncSchedule, access};
+use hepto_rpc::{Reason, Rejection, Request, SyncPolicy, SyncSchedule, access};
 use serde::{Deserialize, Serialize};
 
 use super::alerts::Alerts;
@@ -132,10 +132,16 @@ impl Notifier {
     }
 
     /// Handles a push from any member.
-    pub fn on_push(&mut self, from: &str, mut push: Push, now: Timestamp) {
+    ///
+    /// # Errors
+    /// If this node discards the settings only because it does not know yet that it is a sender, as
+    /// before the reload that promotes it. Without settings it sends no push, so it cannot request
+    /// them later.
+    pub fn on_push(&mut self, from: &str, mut push: Push, now: Timestamp) -> Result<(), Rejection> {
+        let has_settings = !push.settings.mac.is_empty();
         if !self.is_master(from) {
             push.settings.history = None;
-        } else if self.is_master(&self.name) && !push.settings.mac.is_empty() {
+        } else if self.is_master(&self.name) && has_settings {
             let own = &self.state.settings;
             let merged = match push.settings.supersedes(own) {
                 true => push.settings.merge(own, &self.key, now),
@@ -149,7 +155,7 @@ impl Notifier {
         if is_trusted && push.settings.supersedes(&self.state.settings) {
             if self.is_master(&self.name) || push.settings.agents.contains_key(&self.name) {
                 // A master that does not know of this node's promotion sends only the version.
-                if !push.settings.mac.is_empty() {
+                if has_settings {
                     self.set_settings(push.settings);
                 }
             } else if self.is_configured() {
@@ -166,6 +172,10 @@ impl Notifier {
         {
             peer.schedule.reset();
         }
+        if has_settings && !self.is_configured() && !self.is_master(&self.name) {
+            return Err(Reason::Failed.with("it does not know yet that it is a sender"));
+        }
+        Ok(())
     }
 
     /// Whether a sender is known to have the current settings and mutes.

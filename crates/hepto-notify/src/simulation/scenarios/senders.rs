@@ -49,6 +49,47 @@ fn removed_target_stays_removed_after_a_change_on_a_master_that_was_offline() {
 }
 
 #[test]
+fn promoted_node_gets_the_settings_if_it_reloads_after_the_master() {
+    let mut cluster = Simulation::new(0, 2);
+    cluster.configure(MARS, |settings| settings.agents.clear());
+    cluster.run(2);
+    let masters = vec!["mars".to_owned(), "pluto".to_owned()];
+    cluster.restart(MARS);
+    cluster.machines[MARS].notifier.masters.clone_from(&masters);
+    cluster.run(1);
+    assert!(!cluster.machines[MARS].notifier.is_synced("pluto"));
+
+    cluster.restart(PLUTO);
+    cluster.machines[PLUTO].notifier.masters = masters;
+    cluster.run(5);
+    assert_eq!(
+        cluster.machines[PLUTO]
+            .notifier
+            .state
+            .settings
+            .targets
+            .len(),
+        2
+    );
+    assert!(cluster.machines[MARS].notifier.is_synced("pluto"));
+}
+
+#[test]
+fn approved_agent_gets_the_settings_if_it_learns_of_the_master_late() {
+    let mut cluster = Simulation::new(0, 2);
+    cluster.machines[PLUTO].disk.0.clear();
+    cluster.restart(PLUTO);
+    cluster.machines[PLUTO].notifier.masters = vec!["former".into()];
+    cluster.restart(MARS);
+    cluster.run(1);
+    assert!(!cluster.machines[PLUTO].notifier.is_configured());
+
+    cluster.restart(PLUTO);
+    cluster.run(5);
+    assert!(cluster.machines[PLUTO].notifier.is_configured());
+}
+
+#[test]
 fn former_sender_erases_the_secrets_when_it_returns() {
     let mut cluster = Simulation::new(0, 3);
     cluster.machines[PLUTO].is_off = true;
