@@ -1,15 +1,17 @@
 //! `master move`, with interruptions and the loss of either machine.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{self, BufRead, BufReader};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Child, ChildStderr, Stdio};
 
 use hepto_lab::LAN;
 use hepto_tests::{
     Lab, Machine, Node, Outcome, Webhook, assert_contains, isolated_for, minutes, serve_dns, shell,
     until,
 };
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::k3s_node::generate_operator_key;
 use crate::{
@@ -20,18 +22,21 @@ use crate::{
 
 const MOVE: [&str; 5] = ["master", "move", "venus", "--yes", "--timeout=60s"];
 
+/// Starts the move, and returns the command with its progress messages.
+fn start_move(node: &Node) -> (Child, BufReader<ChildStderr>) {
+    let mut command = node.command(&MOVE);
+    command.stderr(Stdio::piped());
+    let space = node.home().space();
+    let mut child = space.spawn(&mut command).expect("start the command");
+    let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
+    (child, stderr)
+}
+
 /// Kills the command at each line that no earlier run has printed, until it prints no new one.
 fn interrupt_at_every_step(node: &Node) {
     let mut seen = Vec::new();
     loop {
-        let mut command = node.command(&MOVE);
-        command.stderr(Stdio::piped());
-        let mut child = node
-            .home()
-            .space()
-            .spawn(&mut command)
-            .expect("start the command");
-        let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
+        let (mut child, stderr) = start_move(node);
         // A snapshot's name differs in each run.
         let mut lines = stderr
             .lines()
@@ -116,6 +121,32 @@ fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
         take_over(&lab, pluto, &key);
         pluto.shut_down();
         mars.shut_down();
+    });
+}
+
+#[test]
+fn move_succeeds_if_another_run_completes_it_first() {
+    isolated_for(minutes(3), || {
+        let lab = Lab::new(PROGRAM);
+        let mut nodes = lab.nodes_with(&["mars", "venus"], with_k3s);
+        start_all(&mut nodes);
+        let [mars, venus] = &nodes[..] else {
+            unreachable!()
+        };
+        venus.run(&["master", "accept", "--yes"]).success();
+
+        let (mut slow_run, mut stderr) = start_move(mars);
+        let pid = Pid::from_raw(slow_run.id().cast_signed());
+        let mut lines = (&mut stderr).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line.starts_with("waiting: ")));
+        kill(pid, Signal::SIGSTOP).unwrap();
+        mars.run(&MOVE).assert(0, &["venus has replaced mars"]);
+        kill(pid, Signal::SIGCONT).unwrap();
+
+        let output = io::read_to_string(stderr).unwrap();
+        assert_contains(&output, &["venus has replaced mars"]);
+        assert!(slow_run.wait().unwrap().success(), "{output}");
+        nodes.into_iter().for_each(stop_node);
     });
 }
 

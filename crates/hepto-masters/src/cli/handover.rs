@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hepto_base::name::NodeName;
 use hepto_config::Config;
-use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection;
 use hepto_diagnostic::diagnostic;
 use hepto_notify::NotifyReport;
@@ -22,7 +21,7 @@ use self::departure::Departure;
 use self::steps::Handover;
 use super::ChangeOptions;
 use super::session::Session;
-use crate::plan;
+use crate::plan::{self, Survey};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the node waits for the other senders.
@@ -68,10 +67,18 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
 
     let run = &session.run;
     let (config, _) = node_selection::running_config(run)?;
-    session.change(&survey.masters, &handover.intermediate)?;
-    if handover.intermediate != handover.target {
+    let has_second_step = handover.intermediate != handover.target;
+    if let Err(error) = session.change(&survey.masters, &handover.intermediate) {
+        // Another run may be ahead. Even one that was killed may have a proposal in flight.
+        let has_target = |survey: Survey| survey.masters == handover.target;
+        let is_overtaken = has_second_step && session.survey().is_ok_and(has_target);
+        if !is_overtaken {
+            return Err(error);
+        }
+    }
+    if has_second_step {
         if handover.target.len() == 1 && *new != survey.own {
-            wait_for_notification_settings(run, new, session.remaining())?;
+            wait_for_notification_settings(&session, new)?;
             wait_for_snapshot(&session, &config, new);
         }
         session.change(&handover.intermediate, &handover.target)?;
@@ -88,14 +95,13 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Waits until `node` has this master's notification settings, which a former master erases.
-pub fn wait_for_notification_settings(
-    run: &RunDirectory,
-    node: &NodeName,
-    timeout: Duration,
-) -> anyhow::Result<()> {
+pub fn wait_for_notification_settings(session: &Session, node: &NodeName) -> anyhow::Result<()> {
     let name = node.to_string();
-    let is_confirmed = wait_until(timeout, || {
-        let report: NotifyReport = node_selection::connect(run)?.call_service(
+    let is_confirmed = wait_until(session.remaining(), || {
+        if is_demoted(session)? {
+            return Ok(true);
+        }
+        let report: NotifyReport = node_selection::connect(&session.run)?.call_service(
             hepto_notify::SERVICE_NAME,
             &hepto_notify::Command::default(),
             NOTIFY_RESPONSE_TIMEOUT,
@@ -124,6 +130,12 @@ fn wait_for_snapshot(session: &Session, config: &Config, node: &NodeName) {
         }
     }
     eprintln!("warning: {}", diagnostic!(W_HANDOVER_SNAPSHOT, node));
+}
+
+/// Whether another run has removed this master, so that there is nothing left to wait for.
+fn is_demoted(session: &Session) -> anyhow::Result<bool> {
+    let survey = session.survey()?;
+    Ok(!survey.masters.contains(&survey.own))
 }
 
 /// Returns `false` after the timeout. Errors are retried, because the node may be reloading.

@@ -64,7 +64,7 @@ fn apply(session: &Session, survey: &Survey, masters: &[NodeName]) -> anyhow::Re
     plan::check(survey, masters)?;
     if session.confirm(&plan::describe(survey, masters))? {
         if survey.masters != masters && !masters.contains(&survey.own) {
-            wait_for_notification_settings(&session.run, &masters[0], session.remaining())?;
+            wait_for_notification_settings(session, &masters[0])?;
         }
         session.change(&survey.masters, masters)?;
         print(format!("Done. Masters: {}\n", masters.join(", ")).as_bytes())?;
