@@ -42,8 +42,6 @@ struct Failure {
     /// The Job has given up.
     is_final: bool,
     cause: Text,
-    /// When the Event in `cause` last occurred.
-    warned_at: Option<Timestamp>,
     nodes: BTreeSet<String>,
 }
 
@@ -103,7 +101,6 @@ impl Jobs {
                 owner: None,
                 is_final: false,
                 cause,
-                warned_at: None,
                 nodes: pods.nodes.clone(),
             };
             self.failures.insert(owner, failure);
@@ -157,7 +154,6 @@ impl Jobs {
             owner,
             is_final: has("Failed").is_some(),
             cause,
-            warned_at: None,
             nodes: pods.nodes,
         };
         let known = self.failures.get(&reported);
@@ -178,10 +174,7 @@ impl Jobs {
     pub fn add_warning(&mut self, object: &Key, warning: &Text, time: Option<Timestamp>) {
         let reported = self.pending.get(object);
         if let Some(failure) = reported.and_then(|key| self.failures.get_mut(key)) {
-            if time >= failure.warned_at {
-                failure.cause = warning.clone();
-                failure.warned_at = time;
-            }
+            failure.cause = warning.clone();
         } else if let Some(cron_job) = self.cron_jobs.get_mut(object) {
             cron_job.add_rejection(time, warning);
         }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_base::{Seconds, Timestamp};
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Diagnostic, Text, diagnostic};
 use hepto_kube::field::{REHEARSAL_OF, is_terminating};
 use hepto_kube::routes::{self, RouteKind, is_acme_solver};
 use hepto_kube::{Ready, rbac};
@@ -40,6 +40,12 @@ pub struct ScanState {
     problems: Vec<NamespacedProblem>,
 }
 
+/// The explanation in a warning Event.
+struct Warning {
+    text: Text,
+    last_seen: Option<Timestamp>,
+}
+
 /// A scan in progress. It keeps only what it needs of each object.
 #[derive(Default)]
 pub struct Scan {
@@ -51,6 +57,8 @@ pub struct Scan {
     namespaces_with_operation: BTreeSet<String>,
     workloads: Workloads,
     jobs: Jobs,
+    /// The latest about each object.
+    warnings: BTreeMap<Key, Warning>,
     gitops: GitOps,
     sites: Sites,
     privileges: Privileges,
@@ -139,15 +147,31 @@ impl Scan {
 
     /// Takes one of [`Scan::events`].
     pub fn add_event(&mut self, event: &Value) {
-        if let Some(warning) = cause::of_warning(event) {
-            let object = Key {
-                namespace: text(event, "/involvedObject/namespace").into(),
-                kind: text(event, "/involvedObject/kind").into(),
-                name: text(event, "/involvedObject/name").into(),
-            };
-            let last_seen = time(&event["lastTimestamp"]);
-            self.workloads.add_warning(&object, &warning, last_seen);
-            self.jobs.add_warning(&object, &warning, last_seen);
+        let Some(explanation) = cause::of_warning(event) else {
+            return;
+        };
+        let object = Key {
+            namespace: text(event, "/involvedObject/namespace").into(),
+            kind: text(event, "/involvedObject/kind").into(),
+            name: text(event, "/involvedObject/name").into(),
+        };
+        let warning = Warning {
+            text: explanation,
+            last_seen: time(&event["lastTimestamp"]),
+        };
+        let known = self.warnings.get(&object);
+        if known.is_none_or(|known| known.last_seen <= warning.last_seen) {
+            self.warnings.insert(object, warning);
+        }
+    }
+
+    /// Passes on the warnings, oldest first. An Event outlives its cause, so the latest must win.
+    fn apply_warnings(&mut self) {
+        let mut warnings: Vec<_> = std::mem::take(&mut self.warnings).into_iter().collect();
+        warnings.sort_by_key(|(_, warning)| warning.last_seen);
+        for (object, Warning { text, last_seen }) in warnings {
+            self.workloads.add_warning(&object, &text);
+            self.jobs.add_warning(&object, &text, last_seen);
         }
     }
 
@@ -249,6 +273,7 @@ impl Scan {
 
     /// Returns the inventory, without certificates, the problems, and the next scan's state.
     pub fn finish(mut self, previous: &Inventory) -> (Inventory, Vec<Diagnostic>, ScanState) {
+        self.apply_warnings();
         let workloads = std::mem::take(&mut self.workloads);
         for (key, missing) in workloads.missing_pods() {
             if is_application(key) {

@@ -37,8 +37,6 @@ struct Workload {
     cause: Option<Text>,
     /// Explains more than `cause`, which then only says that a container waits.
     warning: Option<Text>,
-    /// When the Event in `warning` last occurred.
-    warned_at: Option<Timestamp>,
     crash: Option<Diagnostic>,
 }
 
@@ -196,16 +194,13 @@ impl Workloads {
         }
     }
 
-    /// Takes the explanation in a warning Event about `object`, and when it last occurred. The
-    /// latest one wins, because an Event outlives its cause.
-    pub fn add_warning(&mut self, object: &Key, warning: &Text, time: Option<Timestamp>) {
+    /// Takes the explanation in a warning Event about `object`.
+    pub fn add_warning(&mut self, object: &Key, warning: &Text) {
         let owner = self.pending_pods.get(object);
         if let Some(workload) = self.all.get_mut(owner.unwrap_or(object))
             && (owner.is_some() || workload.missing() > 0)
-            && time >= workload.warned_at
         {
             workload.warning = Some(warning.clone());
-            workload.warned_at = time;
         }
     }
 

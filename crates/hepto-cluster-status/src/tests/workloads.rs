@@ -446,6 +446,24 @@ fn latest_event_is_the_cause_in_any_order() {
 }
 
 #[test]
+fn latest_rejection_is_the_cause_for_a_cron_job_in_any_order() {
+    let rejection = |message: &str, time: &str| {
+        let mut event = event("CronJob", "dump", "FailedCreate", message);
+        event["lastTimestamp"] = time.into();
+        ("events", event)
+    };
+    let latest = rejection(QUOTA, "1970-01-01T00:00:50Z");
+    let earlier = rejection("jobs is forbidden: a policy", "1970-01-01T00:00:02Z");
+    let cron_job = ("cronjobs", object("dump", json!({}), json!({})));
+    for objects in [
+        [&cron_job, &latest, &earlier],
+        [&cron_job, &earlier, &latest],
+    ] {
+        Cluster::with(&objects.map(Clone::clone)).expect(JOB, &["quota"]);
+    }
+}
+
+#[test]
 fn failed_mount_is_no_cause_once_the_pod_has_a_sandbox() {
     for (restart_policy, code) in [("Always", UNAVAILABLE), ("Never", JOB)] {
         let mut status = creating();
