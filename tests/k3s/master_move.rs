@@ -14,6 +14,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::k3s_node::generate_operator_key;
+use crate::master_roles::wait_until_promotable;
 use crate::{
     PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, k3s_log, node_path, start_all,
     start_count, start_pod, stop_node, wait_for_pid, wait_for_ready_nodes, wait_for_state,
@@ -97,6 +98,7 @@ fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
         let pod = start_pod(mars);
         mars.run(&["master", "move", "vesta"])
             .assert_fails(&["E-HANDOVER-NODE"]);
+        wait_until_promotable(mars, venus);
         mars.run(&MOVE).assert_fails(&["master accept"]);
         venus.run(&["master", "accept", "--yes"]).success();
         mars.run(&["master", "move", "venus", "--dry-run"])
@@ -133,6 +135,7 @@ fn move_succeeds_if_another_run_completes_it_first() {
         let [mars, venus] = &nodes[..] else {
             unreachable!()
         };
+        wait_until_promotable(mars, venus);
         venus.run(&["master", "accept", "--yes"]).success();
 
         let (mut slow_run, mut stderr) = start_move(mars);
@@ -159,6 +162,7 @@ fn new_master_completes_the_move_after_the_old_one_is_lost() {
         let [mars, venus] = &mut nodes[..] else {
             unreachable!()
         };
+        wait_until_promotable(mars, venus);
         venus.run(&["master", "accept", "--yes"]).success();
         mars.run(&["master", "promote", "venus", "--yes"]).success();
         mars.shut_down();

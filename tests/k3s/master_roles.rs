@@ -5,7 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use hepto_tests::{
-    Lab, Node, Outcome, assert_contains, isolated_for, minutes, until, wait_for_mesh,
+    Lab, Node, Outcome, assert_contains, ensure, isolated_for, minutes, until, wait_for_mesh,
+    within,
 };
 
 use crate::k3s_node::generate_operator_key;
@@ -35,6 +36,16 @@ fn arguments(command: &str) -> Vec<&str> {
 
 fn master(node: &Node, command: &str) -> Outcome {
     node.run(&arguments(command))
+}
+
+/// Waits until the candidate lacks only its owner's consent. A node reports its readiness to the
+/// others up to a second later than to `status`.
+pub fn wait_until_promotable(node: &Node, candidate: &Node) {
+    let command = format!("promote {} --dry-run", candidate.name());
+    within(TIMEOUT, "only the consent is missing", || {
+        let output = master(node, &command).stderr;
+        ensure(output.contains("E-MASTERS-CONSENT"), output)
+    });
 }
 
 /// Kills the command at each line of progress that it has not printed before, until it succeeds.
@@ -84,6 +95,8 @@ fn masters_change_without_config_edits_and_offline_nodes_follow() {
         start_pod(&nodes[2]);
         nodes[0].run(&["cluster", "lock", "--yes"]).success();
         nodes[3].shut_down();
+        wait_until_promotable(&nodes[0], &nodes[1]);
+        wait_until_promotable(&nodes[0], &nodes[2]);
 
         master(&nodes[1], "accept --yes").success();
         master(&nodes[1], "promote venus --yes").assert_fails(&["E-MASTERS-AGENT"]);
