@@ -15,6 +15,8 @@ use crate::objects::elements;
 const MARKER: &str = "only-here";
 /// A backup that arrives this long after a commit was captured after it.
 const UPLOAD_TIME: Duration = Duration::from_secs(15);
+/// Part of the problem that reports a stale replica.
+const STALE_PHRASE: &str = "has not caught up";
 
 /// The nodes of the instances.
 struct Nodes {
@@ -26,6 +28,12 @@ struct Nodes {
 fn prepare(database: &mut Database<'_>) -> Result<Nodes> {
     database.script("asynchronous")?;
     database.back_up()?;
+    // A replica that an earlier row has replaced counts as stale for another minute.
+    eventually(|| {
+        let text = database.try_run("status --json")?.text;
+        ensure!(!text.contains(STALE_PHRASE), "a replica is still stale");
+        Ok(())
+    })?;
     let primary = database.node_of("primary")?;
     let replica = database.node_of("replica")?;
     let client = MASTERS
@@ -110,7 +118,7 @@ pub fn stale_replica(database: &mut Database<'_>) -> Result<String> {
         ensure!(newest > inserted_at + UPLOAD_TIME, "no backup has the row");
         Ok(())
     })?;
-    wait_for_problem(database, "has not caught up")?;
+    wait_for_problem(database, STALE_PHRASE)?;
     let primary_outage = offline(database, &nodes.primary);
     drop(replica_outage);
     wait_for_problem(database, "W-DATABASE-STALE")?;
