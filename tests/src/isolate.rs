@@ -16,6 +16,9 @@ use crate::{interrupt, inventory, scale_timeout, wait};
 const DIRECTORY_VAR: &str = "HEPTO_LAB";
 /// Time for SIGKILL to take effect on the processes of a test that has timed out.
 const KILL_DELAY: Duration = Duration::from_secs(1);
+/// Time for the last process of a killed test to exit. Until then, its cgroup cannot be removed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time for a test that has timed out to name its pending step and print its logs.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -86,7 +89,7 @@ fn run_in_child(name: &str, timeout: Duration) {
     let mut child = spawn(name, directory.path(), &log);
     let cluster = cluster_of(directory.path());
     let status = wait(&mut child, timeout, &cluster);
-    let cgroups = inventory::remove_cgroups(&cluster);
+    let cgroups = remove_cgroups(&cluster);
     let output = fs::read(&log).unwrap_or_default();
     let output = String::from_utf8_lossy(&output);
     let failure = match status {
@@ -101,6 +104,17 @@ fn run_in_child(name: &str, timeout: Duration) {
         None => format!("{name} timed out after {} s", timeout.as_secs()),
     };
     panic!("{failure}\n{output}");
+}
+
+/// Removes the cgroups that a test has left, and returns their paths.
+fn remove_cgroups(cluster: &str) -> Vec<PathBuf> {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    let cgroups = inventory::remove_cgroups(cluster);
+    while cgroups.iter().any(|path| path.exists()) && Instant::now() < deadline {
+        thread::sleep(POLL_INTERVAL);
+        inventory::remove_cgroups(cluster);
+    }
+    cgroups
 }
 
 fn cluster_of(directory: &Path) -> String {
@@ -161,7 +175,7 @@ fn wait(child: &mut Child, timeout: Duration, cluster: &str) -> Option<ExitStatu
             thread::sleep(KILL_DELAY);
             return None;
         }
-        thread::sleep(Duration::from_millis(20));
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
