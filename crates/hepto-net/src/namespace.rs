@@ -348,6 +348,20 @@ mod tests {
     }
 
     #[test]
+    fn as_root_briefly_busy_directory_is_removed() {
+        let test = thread::spawn(|| {
+            isolate_run();
+            let guard = directory::prepare().unwrap();
+            let removal = thread::spawn(directory::remove_if_empty);
+            thread::sleep(std::time::Duration::from_millis(30));
+            drop(guard);
+            removal.join().unwrap();
+            assert!(!Path::new(NETNS_DIR).exists());
+        });
+        test.join().unwrap();
+    }
+
+    #[test]
     fn as_root_nodes_pin_and_unpin_concurrently() {
         let test = thread::spawn(|| {
             isolate_run();

@@ -3,6 +3,8 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use hepto_base::shared_dir;
 use nix::errno::Errno;
@@ -15,6 +17,9 @@ pub(super) const NETNS_DIR: &str = "/run/netns";
 
 /// An attempt fails only if the directory is not mounted yet, or another node has just unmounted it.
 const MOUNT_ATTEMPTS: u32 = 100;
+/// Any path lookup or inherited descriptor makes the mount busy for a moment.
+const UNMOUNT_ATTEMPTS: u32 = 100;
+const UNMOUNT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Excludes other creators of namespaces, including iproute2, and keeps the directory mounted.
 pub(super) struct Guard {
@@ -52,12 +57,24 @@ fn open_shared_mount() -> io::Result<File> {
 /// Undoes [`prepare`] if no namespace is left. The unmount and the removal are safe to try: they
 /// fail with "busy" or "not empty" if someone else still uses the directory.
 pub(super) fn remove_if_empty() {
-    let empty = fs::read_dir(NETNS_DIR).is_ok_and(|mut entries| entries.next().is_none());
     // Lock only after the unmount, because the lock's file would make the mount busy.
-    if empty
-        && umount2(NETNS_DIR, MntFlags::empty()).is_ok()
+    if unmount_if_empty()
         && let Ok(_lock) = shared_dir::lock(Path::new(NETNS_DIR))
     {
         let _ = fs::remove_dir(NETNS_DIR);
     }
+}
+
+/// Returns whether the directory was unmounted.
+fn unmount_if_empty() -> bool {
+    for _ in 0..UNMOUNT_ATTEMPTS {
+        if !fs::read_dir(NETNS_DIR).is_ok_and(|mut entries| entries.next().is_none()) {
+            return false;
+        }
+        match umount2(NETNS_DIR, MntFlags::empty()) {
+            Err(Errno::EBUSY) => thread::sleep(UNMOUNT_INTERVAL),
+            result => return result.is_ok(),
+        }
+    }
+    false
 }
