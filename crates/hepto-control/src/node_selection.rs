@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, iter, thread};
+use std::{fs, thread};
 
 use clap::Args;
 use hepto_config::Config;
@@ -13,7 +13,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_net::{Netns, namespace, stable_address};
 
 use crate::Client;
-use crate::state::{RunRecord, config_copy};
+use crate::state::{RunRecord, config_copy, lock};
 
 /// Selects the target node of a command, by config file or by the name of a running node.
 #[derive(Debug, Clone, Args)]
@@ -55,7 +55,9 @@ pub fn connect_within(run: &RunDirectory, timeout: Duration) -> Result<Client, D
             return Err(permission_error(&run.path));
         }
         let name = run.name();
-        let diagnostic = match RunRecord::read(&run.path).and_then(|record| supervisor(&record)) {
+        let supervisor = RunRecord::read(&run.path)
+            .and_then(|record| lock::holder(&record.directory, Some(record.pid)));
+        let diagnostic = match supervisor {
             Some(_) if Instant::now() < deadline => {
                 thread::sleep(STARTUP_POLL_INTERVAL);
                 continue;
@@ -65,26 +67,6 @@ pub fn connect_within(run: &RunDirectory, timeout: Duration) -> Result<Client, D
         };
         return Err(diagnostic.with_exit(Exit::NotReady));
     }
-}
-
-/// The PID of a process that has the node's lock file open: the supervisor, or the guard that rolls
-/// back a failed reload. Trying the lock instead would make a concurrent start fail.
-fn supervisor(record: &RunRecord) -> Option<i32> {
-    let lock = record.directory.join("lock").canonicalize().ok()?;
-    let has_lock_open = |pid: &i32| {
-        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
-            .into_iter()
-            .flatten();
-        descriptors
-            .flatten()
-            .any(|entry| fs::read_link(entry.path()).is_ok_and(|path| path == lock))
-    };
-    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let others = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    // A command may hold the lock itself, to work on a stopped node.
-    let own = rustix::process::getpid().as_raw_nonzero().get();
-    let mut candidates = iter::once(record.pid).chain(others);
-    candidates.find(|pid| *pid != own && has_lock_open(pid))
 }
 
 fn permission_error(path: &Path) -> Diagnostic {
