@@ -1,7 +1,7 @@
 //! `node move-storage` and `node adopt`.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -189,6 +189,37 @@ fn clone_is_refused_while_its_original_runs_and_then_supersedes_it() {
         nodes[1].wait_for_log("E-MESH-MOVED", TIMEOUT);
         nodes[1].wait_for_exit(TIMEOUT);
         nodes[0].shut_down();
+    });
+}
+
+#[test]
+fn adoption_waits_for_a_node_that_starts_during_its_prompt() {
+    isolated(|| {
+        let (_lab, mut node) = server();
+        start_ready(&mut node);
+        node.shut_down();
+        let line = format!(
+            "{PROGRAM} node adopt {} --config {}",
+            node.spec.storage.display(),
+            node.config.display()
+        );
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]);
+        script.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut adopt = node.home().space().spawn(&mut script).unwrap();
+        let mut lines = BufReader::new(adopt.stdout.take().unwrap())
+            .lines()
+            .map_while(Result::ok)
+            .inspect(|line| println!("{line}"));
+        assert!(lines.any(|line| line.contains("Start mars")));
+
+        start_ready(&mut node);
+        let mut input = adopt.stdin.take().unwrap();
+        input.write_all(b"y\ny\n").unwrap();
+        let output: String = lines.collect();
+        assert!(adopt.wait().unwrap().success());
+        assert_contains(output, &["already runs from this storage"]);
+        node.shut_down();
     });
 }
 

@@ -9,6 +9,7 @@ mod storage;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::ControlFlow;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{self, Path, PathBuf};
 use std::process::ExitCode;
@@ -31,6 +32,7 @@ use self::storage::Storage;
 use super::new_node::{exit_on_interrupt, mode_parser, print_problems};
 use super::opt_in;
 use super::storage_steps::{self as steps, Confirmation, text_setting};
+use crate::background::wait_for_run_record;
 use crate::local_nodes::config_files;
 use crate::systemd::{self, CONFIG_DIR, systemctl};
 use crate::{Address, Fallbacks, LocalNodes, Machine, Options, Plan, Uplink, preflight};
@@ -100,25 +102,54 @@ pub fn run(args: AdoptArgs) -> anyhow::Result<ExitCode> {
     let storage = Storage::open(&args.directory)?;
     let _lock = steps::lock_out_others(&storage.directory)?;
     let run = RunDirectory::new(storage.cluster.as_str(), storage.node.as_str());
-    if let Some(record) = RunRecord::read(&run.path) {
-        ensure!(
-            is_same_file(&record.directory, &storage.directory),
-            diagnostic!(
-                E_ADOPT_RUNNING::local,
-                node = run.name(),
-                directory = record.directory.display()
-            )
-        );
-        let step = format!(
-            "Wait for {}, which already runs from this storage.",
-            run.node
-        );
-        return match args.confirmation.review(&[step])? {
-            Some(code) => Ok(code),
-            None => enable_and_start(&record.config),
-        };
+    let directory = storage.directory.clone();
+    if let Some(record) = wait_for_run_record(&run.path, &directory)? {
+        return resume(&run, &record, &directory, &args);
     }
-    let mut adoption = Adoption::check(storage, &args)?;
+    match configure(storage, &run, &args) {
+        Ok(ControlFlow::Continue(config)) => enable_and_start(&config),
+        Ok(ControlFlow::Break(code)) => Ok(code),
+        // systemd or an interrupted run may have started the node meanwhile. It then holds the
+        // lock, and the checks mistake it for another machine.
+        Err(error) => match wait_for_run_record(&run.path, &directory)? {
+            Some(record) => resume(&run, &record, &directory, &args),
+            None => Err(error),
+        },
+    }
+}
+
+/// Finishes the adoption of a node that has already started.
+fn resume(
+    run: &RunDirectory,
+    record: &RunRecord,
+    directory: &Path,
+    args: &AdoptArgs,
+) -> anyhow::Result<ExitCode> {
+    ensure!(
+        is_same_file(&record.directory, directory),
+        diagnostic!(
+            E_ADOPT_RUNNING::local,
+            node = run.name(),
+            directory = record.directory.display()
+        )
+    );
+    let step = format!(
+        "Wait for {}, which already runs from this storage.",
+        run.node
+    );
+    match args.confirmation.review(&[step])? {
+        Some(code) => Ok(code),
+        None => enable_and_start(&record.config),
+    }
+}
+
+/// Prepares a stopped node. Continues with the path of its config, unless the plan is declined.
+fn configure(
+    storage: Storage,
+    run: &RunDirectory,
+    args: &AdoptArgs,
+) -> anyhow::Result<ControlFlow<ExitCode, PathBuf>> {
+    let mut adoption = Adoption::check(storage, args)?;
     let local_nodes = LocalNodes::read(folder(&adoption.path), &adoption.path);
     let machine = Machine {
         connections: &hepto_net::connections().map_err(Diagnostic::from)?,
@@ -127,12 +158,12 @@ pub fn run(args: AdoptArgs) -> anyhow::Result<ExitCode> {
         needs_ipv6: false,
         probe_unused: &probe_unused,
     };
-    let uplink = adoption.select_uplink(&args, &machine)?;
+    let uplink = adoption.select_uplink(args, &machine)?;
     if let Some(code) = args.confirmation.review(&adoption.describe(&uplink))? {
-        return Ok(code);
+        return Ok(ControlFlow::Break(code));
     }
     adoption.install(uplink, &machine)?;
-    enable_and_start(&adoption.path)
+    Ok(ControlFlow::Continue(adoption.path))
 }
 
 /// A single address is the node's old one. The ARP cache may still have it from a machine that has
