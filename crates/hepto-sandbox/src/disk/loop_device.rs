@@ -112,8 +112,29 @@ pub fn open_locked(path: &Path) -> io::Result<OwnedFd> {
     Ok(file)
 }
 
+/// Like [`attach`], but returns the image's device if it has one. Another process may have locked
+/// the image and not attached it yet, so this waits for either the device or the lock.
+///
+/// # Errors
+/// [`ErrorKind::ResourceBusy`] after [`LOCK_TIMEOUT`].
+pub fn find_or_attach(path: &Path) -> io::Result<(PathBuf, File)> {
+    let file = OwnedFd::from(open(path)?);
+    let start = Instant::now();
+    while start.elapsed() < LOCK_TIMEOUT {
+        if let Some(attached) = find(path)? {
+            return Ok(attached);
+        }
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => return attach(&file),
+            Err(Errno::WOULDBLOCK) => std::thread::sleep(POLL_INTERVAL),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Err(ErrorKind::ResourceBusy.into())
+}
+
 /// Returns the device that an image is attached to, and a handle that keeps it attached.
-pub fn find(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
+fn find(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     let image = fs::metadata(path)?;
     for device in fs::read_dir("/sys/block")?.flatten() {
         // The listed path may be that of another mount namespace, so only its last part is reliable.
@@ -220,5 +241,27 @@ fn open_control() -> io::Result<File> {
             })
         }
         opened => opened,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn as_root_image_that_is_being_attached_is_shared() {
+        let image = tempfile::NamedTempFile::new().unwrap();
+        image.as_file().set_len(1 << 20).unwrap();
+        let path = image.path();
+        let file = open_locked(path).unwrap();
+        thread::scope(|scope| {
+            let second = scope.spawn(|| find_or_attach(path));
+            thread::sleep(10 * POLL_INTERVAL);
+            assert!(!second.is_finished());
+            let (device, _guard) = attach(&file).unwrap();
+            assert_eq!(second.join().unwrap().unwrap().0, device);
+        });
     }
 }

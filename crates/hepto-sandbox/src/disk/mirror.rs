@@ -62,14 +62,10 @@ impl Image {
     /// file system.
     fn mount(self, directory: &Path, point: PathBuf, may_share: bool) -> io::Result<Mounted> {
         let path = self.path(directory);
-        let shared = if may_share {
-            loop_device::find(&path)?
+        let (device, _device_guard) = if may_share {
+            loop_device::find_or_attach(&path)?
         } else {
-            None
-        };
-        let (device, _device_guard) = match shared {
-            Some(attached) => attached,
-            None => loop_device::attach(&loop_device::open_locked(&path)?)?,
+            loop_device::attach(&loop_device::open_locked(&path)?)?
         };
         fs::create_dir_all(&point)?;
         match self {
