@@ -1,6 +1,6 @@
 //! `node move-storage` and `node adopt`.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -124,6 +124,26 @@ fn killed_move_continues_and_the_old_copy_starts_only_on_request() {
         assert_eq!(in_each_place(&node, DESCRIBE), expected);
         node.run(&["stop"]).success();
         run(&node, "adopt", &new, &[]).assert_fails(&["E-ADOPT-SUPERSEDED"]);
+    });
+}
+
+#[test]
+fn move_lets_a_starting_node_mount_its_images_first() {
+    isolated(|| {
+        let (lab, mut node) = server();
+        add_setting(&node, "node", "volume_image = true");
+        start_ready(&mut node);
+        node.shut_down();
+        let new = new_disk(&lab, &node, "8G");
+        let image = File::open(node_path(&node, "rancher/storage/volumes.img")).unwrap();
+        image.lock().unwrap();
+        node.start();
+        until(TIMEOUT, "the node responds", || node.status().is_ok());
+        kill_move_at(&node, &new, "Waiting for mars");
+
+        drop(image);
+        run(&node, "move-storage", &new, &[]).assert(0, &["while the node runs"]);
+        node.run(&["stop"]).success();
     });
 }
 

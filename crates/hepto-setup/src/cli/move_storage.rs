@@ -229,7 +229,7 @@ impl Move {
         let mut mirror = Mirror::new(self.source.clone(), self.staging.incomplete(), size);
         let mut stopped_at = None;
         if self.run.path.exists() {
-            passes::converge(&mut mirror).map_err(failed)?;
+            passes::converge(&mut mirror, &self.run).map_err(failed)?;
             // That may have taken hours.
             self.check_config()?;
             self.staging.set_stopped_node(true).map_err(failed)?;
