@@ -305,8 +305,8 @@ impl NewNode {
 
     /// Whether the node is already running or starting, after an earlier run.
     pub fn is_running(&self) -> bool {
-        let lock = || state::lock(&self.plan.storage.join(self.files.node.as_str()));
-        self.existing.is_some() && lock().is_err_and(|error| error.exit() == Exit::AlreadyRunning)
+        let directory = self.plan.storage.join(self.files.node.as_str());
+        self.existing.is_some() && state::lock::holder(&directory, None).is_some()
     }
 
     /// Whether this run creates the config file.
