@@ -148,6 +148,25 @@ fn move_lets_a_starting_node_mount_its_images_first() {
 }
 
 #[test]
+fn move_waits_for_a_node_that_has_only_locked_its_storage() {
+    isolated(|| {
+        let (lab, mut node) = server();
+        start_ready(&mut node);
+        node.shut_down();
+        let new = new_disk(&lab, &node, "8G");
+        let lock = File::open(node_path(&node, "lock")).unwrap();
+        lock.lock().unwrap();
+        let mut command = node.command(&["node", "move-storage", "--yes", "--config"]);
+        command.arg(&node.config).arg(&new);
+        kill_at(&node, &mut command, "Waiting for process");
+
+        drop(lock);
+        run(&node, "move-storage", &new, &[]).success();
+        node.run(&["stop"]).success();
+    });
+}
+
+#[test]
 fn clone_is_refused_while_its_original_runs_and_then_supersedes_it() {
     isolated(|| {
         let (lab, mut nodes) = cluster(&PAIR);

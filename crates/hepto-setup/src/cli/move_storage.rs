@@ -31,6 +31,7 @@ use toml::Table;
 use self::staging::Staging;
 use super::storage_steps::{self as steps, Confirmation};
 use super::{opt_in, uninstall};
+use crate::background::wait_for_run_record;
 
 /// The k3s binaries, which the nodes of one storage share.
 const SHARED_DIR: &str = ".hepto";
@@ -222,12 +223,13 @@ impl Move {
         relocation::record_copy(&self.source, self.staging.path());
         // The first pass reads everything, so the node should not wait for it.
         if self.staging.has_stopped_node() && hepto_status::query_status(&self.run).is_err() {
-            steps::stop(&self.config.path, &self.run)?;
+            steps::stop(&self.config.path, &self.run, &self.source)?;
         }
         self.undo_stop();
         self.copy_binaries().map_err(failed)?;
         let mut mirror = Mirror::new(self.source.clone(), self.staging.incomplete(), size);
         let mut stopped_at = None;
+        wait_for_run_record(&self.run.path, &self.source)?;
         if self.run.path.exists() {
             passes::converge(&mut mirror, &self.run).map_err(failed)?;
             // That may have taken hours.
@@ -249,7 +251,7 @@ impl Move {
     }
 
     fn copy_stopped(&self, mirror: &mut Mirror) -> anyhow::Result<()> {
-        steps::stop(&self.config.path, &self.run)?;
+        steps::stop(&self.config.path, &self.run, &self.source)?;
         let _lock = state::lock(&self.source)?;
         let failed = |error| self.copy_error(error);
         // k3s may have been upgraded meanwhile.

@@ -22,7 +22,7 @@ use toml::{Table, Value};
 
 use super::new_node::wait_for;
 use crate::apply_changes;
-use crate::background::start_in_background;
+use crate::background::{start_in_background, wait_for_run_record};
 use crate::cli::wait::Goal;
 use crate::preflight::{Level, check_storage};
 use crate::systemd::{self, systemctl};
@@ -192,12 +192,13 @@ pub fn retire(directory: &Path, new_storage: &Path) {
     }
 }
 
-/// Stops the node, if it runs.
-pub fn stop(config: &Path, run: &RunDirectory) -> anyhow::Result<()> {
+/// Stops the node of `directory`, if it runs or is starting.
+pub fn stop(config: &Path, run: &RunDirectory, directory: &Path) -> anyhow::Result<()> {
     if let Some(unit) = systemd::unit(config) {
         eprintln!("Stopping {unit}.");
         systemctl(&["stop", &unit])?;
     }
+    wait_for_run_record(&run.path, directory)?;
     let start = Instant::now();
     while run.path.exists()
         && let Err(error) = hepto_daemon::cli::stop::stop(run)

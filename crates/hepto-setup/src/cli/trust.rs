@@ -169,7 +169,7 @@ pub(super) fn switch(survivor: &Survivor, token: &TrustToken) -> anyhow::Result<
     let _others = storage_steps::lock_out_others(&survivor.directory)?;
     if !survivor.has_accepted(token)? {
         eprintln!("Stopping {node}.");
-        storage_steps::stop(path, &run)?;
+        storage_steps::stop(path, &run, &survivor.directory)?;
         let _lock = state::lock(&survivor.directory)?;
         eprintln!("Replacing the keys of {node}.");
         let replaced = survivor
