@@ -15,6 +15,10 @@ cd "$(dirname "$0")/.."
 say() { echo "dist: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
+# The machine that builds the packages often runs a node, and must not get the daemons that the tests use.
+export BUILD_ONLY=1
+built_for=$(scripts/toolchain.sh python3:python3 git:git | tail -n 1)
+
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 own=$(uname -m)
 out=${OUT:-target/dist} package=target/package root=target/package/root tools=$PWD/target/tools
@@ -178,7 +182,6 @@ architectures() {
     fi
 }
 
-built_for=$(scripts/toolchain.sh | tail -n 1)
 rm -rf "$out"/hepto-node[_-]* "$out"/{SHA256SUMS,BUILD.json,RELEASE-NOTES.md}
 mkdir -p "$out"
 scripts/dist_manifest.py record "$out" $parts

@@ -52,7 +52,8 @@ def check_work_tree(tag: str) -> None:
 
 
 def check_toolchain() -> None:
-    output = subprocess.run(["scripts/toolchain.sh"], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
+    env = {**os.environ, "BUILD_ONLY": "1"}
+    output = subprocess.run(["scripts/toolchain.sh"], cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True, check=True).stdout
     target = output.strip().rpartition("\n")[2]
     if target != HOST_TARGET:
         raise ReleaseError(f"this machine builds for {target}; a release needs an x86-64 machine with rustup")

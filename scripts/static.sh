@@ -6,7 +6,7 @@ set -eu
 profile=${PROFILE:-release}
 limit=32000000 # bytes
 
-target=${TARGET:-$(scripts/toolchain.sh | tail -n 1)}
+target=${TARGET:-$(BUILD_ONLY=1 scripts/toolchain.sh | tail -n 1)}
 case "$target" in
     *-musl) ;;
     # The whole glibc goes in: needs its static archive, part of Debian's libc6-dev.

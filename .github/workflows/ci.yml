@@ -23,6 +23,16 @@ jobs:
           persist-credentials: false
       - run: sudo env "PATH=$PATH" "HOME=$HOME" EXCLUDE= .ci/run
 
+  # The cross build of a release, on the distribution of the release workflow.
+  arm:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
+        with:
+          persist-credentials: false
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" ARCH=aarch64 ONLY=deb make dist
+
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 20

@@ -182,6 +182,52 @@ class ReleaseTest(RepositoryTest):
         self.assert_refused("the work tree has changed", DURING_BUILD="echo changed >crates/file")
 
 
+class BuildDependenciesTest(RepositoryTest):
+    """Without BUILD_ONLY, scripts/toolchain.sh installs the tests' daemons."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        for name in ["Makefile", "scripts/cross.sh"]:
+            shutil.copy(ROOT / name, self.root / name)
+        log_call = 'echo "BUILD_ONLY=$BUILD_ONLY $*" >>target/calls'
+        self.write("scripts/toolchain.sh", f"#!/bin/sh\n{log_call}\n{STUBS['scripts/toolchain.sh']}\n")
+        self.write("target/path/rustup", "#!/bin/sh\n").chmod(0o755)
+        self.commit()
+        self.git("tag", "--force", "v1.2.3")
+
+    def assert_build_only(self, first_call: str) -> None:
+        calls = (self.root / "target/calls").read_text().splitlines()
+        self.assertEqual(calls[0], f"BUILD_ONLY=1 {first_call}")
+        self.assertEqual({call.split()[0] for call in calls}, {"BUILD_ONLY=1"}, calls)
+
+    def test_dist_installs_only_build_tools(self) -> None:
+        self.run_command("make", "dist")
+        self.assert_build_only("python3:python3 git:git")
+
+    def test_release_installs_only_build_tools(self) -> None:
+        self.run_command("make", "release")
+        self.assert_build_only("python3:python3 git:git")
+
+    def test_static_build_installs_only_build_tools(self) -> None:
+        shutil.copy(ROOT / "scripts/static.sh", self.root / "scripts")
+        for target in ["", "aarch64-unknown-linux-musl"]:
+            result = self.run_command("scripts/static.sh", exit_code=1, TARGET=target, CARGO_BUILD_JOBS="1")
+            self.assertIn("a test ran cargo", result.stderr)
+        self.assert_build_only("")
+
+    def test_cross_build_calls_no_fortified_functions(self) -> None:
+        """Ubuntu's compiler enables them by default, and musl lacks them."""
+        source = "#include <string.h>\nchar buffer[8];\nvoid copy(char *from, size_t size) { memcpy(buffer, from, size); }\n"
+        self.write("target/copy.c", source)
+        for level in [2, 3]:
+            compiler = f'#!/bin/sh\nexec cc -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE={level} "$@"\n'
+            self.write("target/path/aarch64-linux-gnu-gcc", compiler).chmod(0o755)
+            script = ". scripts/cross.sh; $CC_aarch64_unknown_linux_musl -O2 {} -S -o - target/copy.c"
+            for flags, is_fortified in [("", True), ("$CFLAGS_aarch64_unknown_linux_musl", False)]:
+                assembly = self.run_command("sh", "-ec", script.format(flags), target="aarch64-unknown-linux-musl").stdout
+                self.assertEqual("__memcpy_chk" in assembly, is_fortified, assembly)
+
+
 class DistCheckTest(RepositoryTest):
     def setUp(self) -> None:
         super().setUp()

@@ -37,7 +37,8 @@ class ToolchainTest(unittest.TestCase):
         self.assertNotIn("directly", output)
 
     def test_build_needs_no_test_packages(self) -> None:
-        self.assertNotIn("restic", self.run_script(BUILD_ONLY="1"))
+        output = self.run_script(BUILD_ONLY="1")
+        self.assertRegex(output, "installing Debian packages: gcc libc6-dev musl-tools( ca-certificates)?\n")
 
     def test_only_root_works_without_sudo(self) -> None:
         (self.bin / "sudo").unlink()
