@@ -36,7 +36,7 @@ NEXTEST := $(TOOLS)/nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
 LINT_VENV := $(TOOLS)/lint-venv
 
 .PHONY: help demo test sim mutants fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup bench-disks bench-applications processors scale rules picture page
-.PHONY: help-all download test-real test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag release
+.PHONY: help-all download test-conformance test-real test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag release
 
 MAIN_TARGETS := demo install uninstall test check lint test-all test-real vm book dist clean help-all
 list-targets = awk -F ':.*\#\# ' -v name=$(1) '$$1 ~ "^" name "$$" && NF > 1 { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -47,8 +47,8 @@ help: ## List the main targets
 help-all: ## List all targets, including the benchmarks and each test suite
 	@$(call list-targets,'[a-z0-9-]+')
 
-demo: build-node ## Three homes on this machine, joined by real nodes (uses sudo); DEMO_ARGS="--k3s download --break"
-	@scripts/as-root.sh target/debug/hepto-node demo $(DEMO_ARGS)
+demo: build-node ## Kubernetes in three homes on this machine; downloads k3s (uses sudo); DEMO_ARGS=--break also loses a home
+	@scripts/as-root.sh scripts/demo.sh target/debug/hepto-node $(DEMO_ARGS)
 
 # The build comes after sudo, so that no password prompt follows it.
 run-tests = scripts/as-root.sh scripts/test.sh $(NEXTEST) $(1) "$(ONLY)" $(AS_CALLER)
@@ -115,6 +115,11 @@ test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus
 test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); ONLY=name selects tests
 	@scripts/cluster.sh ingress $(ONLY)
 
+test-conformance: toolchain ## Download Kubernetes' conformance suite, and run it on three homes (root; hours); ONLY=sig-network selects tests
+	@scripts/toolchain.sh skopeo:skopeo >/dev/null
+	@python3 -B scripts/prerequisites.py download-suite conformance
+	@scripts/cluster.sh conformance $(ONLY)
+
 soak: toolchain ## Gitea under random, overlapping faults (root); SEED=1 TIME=2h MASTERS=3 APPLICATIONS=10 DISKS=rotating select a run; see tests/cluster/soak
 	@scripts/cluster.sh soak
 
@@ -150,7 +155,8 @@ uninstall: ## Remove the files of make install (root); refuses while nodes exist
 check-tag:
 	@version=v$$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml); [ "$${TAG:-}" = "$$version" ] || { echo "tag '$${TAG:-}' does not match the version in Cargo.toml, $$version" >&2; exit 1; }
 
-release: toolchain ## Build a release from its tag in target/dist: binaries and packages for x86-64 and 64-bit ARM, checksums, notes
+release: ## Build a release from its tag in target/dist: binaries and packages for x86-64 and 64-bit ARM, checksums, notes
+	@BUILD_ONLY=1 scripts/toolchain.sh python3:python3 git:git >/dev/null
 	@scripts/release.py
 
 dist: ## Build packages of the work tree in target/dist: deb, apt repository, rpm, tarball, SBOM, checksums

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use hepto_config::default_k3s;
 use hepto_tests::{
     Fault, Home, Identity, Inventory, Lab, Mirror, Outcome, TIMEOUT, assert_contains, assert_lacks,
-    ensure, enter, isolated, replace_file, stand_in, within,
+    ensure, enter, isolated, replace_file, sha256, stand_in, within,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -35,21 +35,24 @@ fn demo_shows_three_nodes_and_an_outage_and_cleans_up() {
             &stdout,
             &["from \\ to", "bit/s", "100 % loss", "again after"],
         );
+        assert_contains(&stdout, &["mesh only", "--k3s PATH", "hepto-node create"]);
         assert_no_leaks(&lab, &home, &before);
     });
 }
 
 #[test]
-fn demo_runs_k3s_in_every_home_and_cleans_up() {
+fn demo_runs_the_stand_in_without_calling_it_kubernetes() {
     isolated(|| {
         let (lab, home) = set_up();
         let before = Inventory::of(&home);
         let k3s = stand_in(PROGRAM);
         let k3s = k3s.to_str().expect("a path in UTF-8");
-        let outcome = run(&lab, &home, &["--k3s", k3s]);
+        let outcome = run(&lab, &home, &["--auto", "--k3s", k3s]);
+        assert_contains(&outcome.stdout, &["mesh only", "stand-in"]);
+        assert_lacks(&outcome.text, &["Ready", "Kubernetes runs", "k3s of"]);
         let stderr = &outcome.assert(0, &[]).stderr;
         for name in ["grumpy", "sleepy", "happy"] {
-            assert_contains(stderr, &[&format!("k3s of {name} is ready")]);
+            assert_contains(stderr, &[&format!("the stand-in of {name} is ready")]);
         }
         assert!(!stderr.contains("warning"), "{stderr}");
         assert_no_leaks(&lab, &home, &before);
@@ -138,10 +141,77 @@ fn demo_downloads_k3s_once_for_all_homes() {
         let mirror = serve_release(&lab, &home, default_k3s(), &k3s);
         let before = Inventory::of(&home);
         let arguments = ["--nodes=2", "--k3s=download", "--mirror", &mirror.url];
-        run(&lab, &home, &arguments).assert(0, &["100 %", "k3s of sleepy is ready"]);
+        run(&lab, &home, &arguments).assert(0, &["100 %", "stand-in of sleepy is ready"]);
         let requests = mirror.requests();
         assert_eq!(requests.len(), 2, "the checksums and k3s: {requests:?}");
         assert_no_leaks(&lab, &home, &before);
+    });
+}
+
+#[test]
+fn cached_download_is_verified_and_causes_no_request() {
+    isolated(|| {
+        let (lab, home) = set_up();
+        let k3s = std::fs::read(stand_in(PROGRAM)).expect("read the stand-in");
+        let mirror = serve_release(&lab, &home, default_k3s(), &k3s);
+        let cache = lab.directory.join("cache");
+        let cache_option = format!("--cache={}", cache.display());
+        let arguments = ["--auto", &cache_option, "--mirror", &mirror.url];
+        let start_nodes = || {
+            interrupt(start(&lab, &home, &arguments), Signal::SIGINT, "building");
+            let requests = mirror.requests();
+            let files = requests.iter().map(|request| &request.path);
+            files.filter(|path| !path.ends_with(".txt")).count()
+        };
+        assert_eq!(start_nodes(), 2, "k3s and its images");
+        let requests = mirror.requests().len();
+        start_nodes();
+        assert_eq!(mirror.requests().len(), requests);
+
+        let digest = sha256(&stand_in(PROGRAM));
+        let cached = cache.join(".hepto/k3s").join(digest).join("k3s");
+        replace_file(&cached, b"damaged");
+        assert_eq!(start_nodes(), 3, "k3s is downloaded again");
+        assert_no_files(&lab);
+    });
+}
+
+#[test]
+fn unavailable_k3s_falls_back_to_the_mesh() {
+    isolated(|| {
+        let (lab, home) = set_up();
+        let version = default_k3s();
+        let mirror = serve_release(&lab, &home, version, b"k3s");
+        let images = format!("/{version}/{IMAGES}");
+        let before = Inventory::of(&home);
+        let falls_back = |url: &str, cause: &str| {
+            let outcome = run(&lab, &home, &["--nodes=2", "--auto", "--mirror", url]);
+            let expected = ["mesh only", cause, "--k3s PATH --images ARCHIVE", "bit/s"];
+            assert_contains(&outcome.assert(0, &[]).stdout, &expected);
+            assert_lacks(&outcome.text, &["Ready"]);
+        };
+        falls_back("https://127.0.0.1:1", "refused");
+        mirror.fault(&images, Some(Fault::Status(429)));
+        falls_back(&mirror.url, "status 429");
+        // It accepts connections, and never responds.
+        let listener = enter(home.space(), || TcpListener::bind("127.0.0.1:0"));
+        let address = listener.local_addr().expect("an address");
+        falls_back(&format!("https://{address}"), "stalled");
+        drop(listener);
+        assert_no_leaks(&lab, &home, &before);
+    });
+}
+
+#[test]
+fn failed_checksum_is_an_error_although_k3s_is_optional() {
+    isolated(|| {
+        let (lab, home) = set_up();
+        let version = default_k3s();
+        let mirror = serve_release(&lab, &home, version, b"k3s");
+        mirror.fault(&format!("/{version}/{IMAGES}"), Some(Fault::Tampered));
+        let outcome = run(&lab, &home, &["--auto", "--mirror", &mirror.url]);
+        assert_lacks(&outcome.assert(1, &["[E-K3S-DIGEST]"]).text, &["building"]);
+        assert_no_files(&lab);
     });
 }
 
@@ -198,6 +268,7 @@ fn invalid_images_or_mirror_fail_before_setup() {
         for (argument, code) in [
             ("--images=/missing.tar", "[E-K3S-IMAGES]"),
             ("--images=/bin/sh", "[E-K3S-IMAGES]"),
+            ("--images=/bin", "[E-K3S-IMAGES]"),
             ("--mirror=http://127.0.0.1", "[E-K3S-MIRROR]"),
         ] {
             let outcome = run(&lab, &home, &["--k3s=/bin/false", argument]);

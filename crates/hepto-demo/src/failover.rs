@@ -12,25 +12,26 @@ use super::interrupt::Interrupt;
 use super::master::Master;
 use super::notification::Notification;
 use super::progress::{Progress, print_indented, print_stdout};
+use super::retry::retry;
 use super::status::{Volume, VolumeList};
 use super::webhook::Webhook;
 
-/// Timeout for the application to start, or for its backups. k3s may still be importing images.
-const STEP_TIMEOUT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// For the progress bar: the time to detect an outage, plus the five minutes until it is reported.
 const EXPECTED_NOTIFICATION_DELAY: Duration = Duration::from_secs(325);
 const NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(600);
 /// A volume is backed up to this many other homes, if the cluster has them.
 const BACKUP_NODES: usize = 2;
 
-/// Runs the application in the last home, destroys that home, and follows the notification.
-pub fn run(homes: &mut Homes, interrupt: &Interrupt) -> anyhow::Result<()> {
+/// Destroys the last home, where the application serves `page`, and follows the notification.
+pub fn run(homes: &mut Homes, page: &str, interrupt: &Interrupt) -> anyhow::Result<()> {
     let victim = homes.homes.last().context("the demo has no homes")?.name;
     let webhook = Webhook::start(&homes.internet)?;
     let master = homes.master(interrupt);
     master.run(&["notify", "add", &webhook.url, "--yes"])?;
-    let page = start_application(master, victim)?;
+    print_stdout(&format!(
+        "1. The application {NAMESPACE} runs in the home of {victim}, and serves this page from its volume"
+    ))?;
+    print_indented(page)?;
     back_up(master, BACKUP_NODES.min(homes.homes.len() - 1))?;
 
     print_stdout(&format!(
@@ -56,10 +57,8 @@ pub fn run(homes: &mut Homes, interrupt: &Interrupt) -> anyhow::Result<()> {
     let start = Instant::now();
     master.show(&command)?;
     let primary = volume(master)?.primary;
-    let mut restored = String::new();
-    retry("requesting the page", interrupt, &mut || {
-        restored = guestbook::read(master, &primary)?;
-        Ok(())
+    let restored = retry("requesting the page", interrupt, || {
+        guestbook::read(master, &primary)
     })?;
     ensure!(restored == page, "the page has changed to {restored:?}");
     print_stdout(&format!(
@@ -70,33 +69,9 @@ pub fn run(homes: &mut Homes, interrupt: &Interrupt) -> anyhow::Result<()> {
     print_stdout("")
 }
 
-/// Starts the application on `node`, writes its data, and returns the page that it serves.
-fn start_application(master: Master<'_>, node: &str) -> anyhow::Result<String> {
-    let mut page = String::new();
-    let started = retry("starting the application", master.interrupt, &mut || {
-        guestbook::deploy(master, node)?;
-        guestbook::write(master, node)?;
-        page = guestbook::read(master, node)?;
-        Ok(())
-    });
-    if let Err(error) = started {
-        master.interrupt.check()?;
-        let pods = master.run(&["kubectl", "get", "pods", "--all-namespaces"]);
-        bail!(
-            "{error:#}\n{}The homes cannot reach a registry: check that the image archive belongs to this k3s",
-            pods.unwrap_or_default()
-        );
-    }
-    print_stdout(&format!(
-        "1. The application {NAMESPACE} runs in the home of {node}, and serves this page from its volume"
-    ))?;
-    print_indented(&page)?;
-    Ok(page)
-}
-
 /// Backs up the volume until `count` other nodes have a copy.
 fn back_up(master: Master<'_>, count: usize) -> anyhow::Result<()> {
-    retry("backing up its volume", master.interrupt, &mut || {
+    retry("backing up its volume", master.interrupt, || {
         // A scheduled backup may have preceded the write.
         master.run(&["volume", "backup", NAMESPACE])?;
         let backups = volume(master)?.backups;
@@ -139,24 +114,4 @@ fn wait_for_notification(
         "no node reported the outage of {node} within {} s",
         NOTIFICATION_TIMEOUT.as_secs()
     )
-}
-
-/// Repeats `attempt` until it succeeds. After [`STEP_TIMEOUT`], returns its last error.
-fn retry(
-    what: &str,
-    interrupt: &Interrupt,
-    attempt: &mut dyn FnMut() -> anyhow::Result<()>,
-) -> anyhow::Result<()> {
-    let progress = Progress::new();
-    progress.step(what, 1);
-    let start = Instant::now();
-    while let Err(error) = attempt() {
-        let seconds = STEP_TIMEOUT.as_secs();
-        ensure!(
-            start.elapsed() < STEP_TIMEOUT,
-            "{what} timed out after {seconds} s: {error:#}"
-        );
-        interrupt.sleep(POLL_INTERVAL)?;
-    }
-    Ok(())
 }

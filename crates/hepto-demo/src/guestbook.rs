@@ -1,4 +1,4 @@
-//! The demo's application: BusyBox's web server, with its page on a volume.
+//! The demo's application: BusyBox's web server, with its page on a volume, and a pod that visits it.
 
 use anyhow::Context as _;
 
@@ -6,9 +6,16 @@ use super::master::Master;
 
 /// The application's namespace in `guestbook.yaml`.
 pub const NAMESPACE: &str = "guestbook";
+/// The URL of its Service.
+pub const URL: &str = "http://web.guestbook/";
+/// The command with which the visitor's pod requests the page.
+pub const VISIT: [&str; 8] = [
+    "kubectl", "exec", "visitor", "--", "wget", "-qO-", "-T10", URL,
+];
 
-/// Creates the application, with its volume on `node`. Idempotent.
-pub fn deploy(master: Master<'_>, node: &str) -> anyhow::Result<()> {
+/// Creates the application, with its volume on `node`, and the visitor on `visitor_node`.
+/// Idempotent.
+pub fn deploy(master: Master<'_>, node: &str, visitor_node: &str) -> anyhow::Result<()> {
     let helper_pod = master.run(&[
         "kubectl",
         "--namespace=kube-system",
@@ -19,6 +26,7 @@ pub fn deploy(master: Master<'_>, node: &str) -> anyhow::Result<()> {
     let image = image_of(&helper_pod).context("k3s's storage provisioner names no image")?;
     let manifest = include_str!("guestbook.yaml")
         .replace("$NODE", node)
+        .replace("$VISITOR_NODE", visitor_node)
         .replace("$IMAGE", image);
     master.run_with_input(&["kubectl", "apply", "--filename=-"], &manifest)?;
     Ok(())
@@ -36,6 +44,11 @@ fn image_of(manifest: &str) -> Option<&str> {
 pub fn write(master: Master<'_>, node: &str) -> anyhow::Result<()> {
     let script = format!("date -u '+Hello from the home of {node}, at %T UTC' >/data/index.html");
     exec(master, node, &script).map(drop)
+}
+
+/// Requests the page through the cluster's DNS and the Service.
+pub fn visit(master: Master<'_>) -> anyhow::Result<String> {
+    Ok(master.run(&VISIT)?.trim_end().to_owned())
 }
 
 /// Requests the page from the web server on `node`.

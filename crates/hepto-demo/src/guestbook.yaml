@@ -29,3 +29,21 @@ spec:
           image: $IMAGE
           command: [httpd, -f, -p, "8080", -h, /data]
           volumeMounts: [{name: data, mountPath: /data}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web, namespace: guestbook}
+spec:
+  selector: {app: web}
+  ports: [{port: 80, targetPort: 8080}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: visitor, namespace: default}
+spec:
+  nodeName: $VISITOR_NODE
+  terminationGracePeriodSeconds: 1
+  containers:
+    - name: visitor
+      image: $IMAGE
+      command: [sleep, 365d]

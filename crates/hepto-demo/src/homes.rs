@@ -17,10 +17,10 @@ use nix::unistd::mkdtemp;
 use super::home::HomeNode;
 use super::interrupt::Interrupt;
 use super::k3s::K3s;
-use super::k3s_binary;
 use super::master::Master;
 use super::progress::{Progress, print_stderr};
 use super::status::Status;
+use super::{images, k3s_binary};
 
 const CLUSTER: &str = "demo";
 /// The IPv4 address of every home's router.
@@ -225,7 +225,8 @@ cluster_key_file = {cluster:?}
         })
     }
 
-    /// Waits until k3s is ready on every node.
+    /// Gives the running nodes the archives that their configs do not name, and waits until k3s is
+    /// ready on every node. Does nothing without k3s.
     ///
     /// # Errors
     /// Fails on a timeout, or if k3s keeps restarting.
@@ -234,8 +235,19 @@ cluster_key_file = {cluster:?}
         progress: &Progress,
         interrupt: &Interrupt,
     ) -> anyhow::Result<()> {
-        progress.step("waiting until k3s is ready in every home", self.homes.len());
+        let Some(k3s) = &self.k3s else {
+            return Ok(());
+        };
+        let program = k3s.name();
+        let what = format!("waiting until {program} is ready in every home");
+        progress.step(&what, self.homes.len());
         let storage = self.directory.join("storage");
+        let node_directory = |name: &str| storage.join(name).join(name);
+        for archive in k3s.images.iter().skip(1) {
+            for home_node in &self.homes {
+                images::install(archive, &node_directory(home_node.name))?;
+            }
+        }
         self.wait_for_each(K3S_TIMEOUT, progress, interrupt, |home_node, status| {
             let k3s = status
                 .k3s
@@ -243,7 +255,7 @@ cluster_key_file = {cluster:?}
                 .context("k3s is not known to the node")?;
             if k3s.ready {
                 return Ok(Readiness::Ready(format!(
-                    "k3s of {} is ready",
+                    "{program} of {} is ready",
                     home_node.name
                 )));
             }
@@ -253,7 +265,7 @@ cluster_key_file = {cluster:?}
                 u64::from(k3s.restarts) < MAX_K3S_RESTARTS,
                 "k3s of {name} has exited {} times: {detail}\n{}",
                 k3s.restarts,
-                k3s_binary::log_tail(&storage.join(name).join(name).join("log/k3s.log"))
+                k3s_binary::log_tail(&node_directory(name).join("log/k3s.log"))
             );
             Ok(Readiness::Pending(format!(
                 "k3s is {}: {detail}",
@@ -339,7 +351,7 @@ cluster_key_file = {cluster:?}
     }
 
     /// Renders example commands for exploring the demo.
-    pub fn usage_hints(&self) -> String {
+    pub fn usage_hints(&self, has_kubernetes: bool) -> String {
         let program = self.program.display();
         let mut text =
             "Inspect the nodes as root; each home acts as a separate machine:\n".to_owned();
@@ -359,6 +371,12 @@ cluster_key_file = {cluster:?}
                 "  nsenter -t {pid} -m -n {program} exec --net -- ping -c 3 {}",
                 other.name
             );
+            if has_kubernetes {
+                let _ = writeln!(
+                    text,
+                    "  nsenter -t {pid} -m -n {program} kubectl get pods -A -o wide"
+                );
+            }
         }
         let _ = writeln!(text, "Config files and logs: {}", self.directory.display());
         text

@@ -10,7 +10,7 @@ use hepto_base::sync::lock;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// How often the flag is checked during work that cannot check it itself.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A shared flag that is set when the demo should exit.
 #[derive(Debug, Clone)]

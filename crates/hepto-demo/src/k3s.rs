@@ -1,16 +1,16 @@
 //! The demo's k3s and its container images, from local files or from a release.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use hepto_diagnostic::{Diagnostic, Text, diagnostic};
 use hepto_k3s_settings::download_url::Release;
 use hepto_k3s_settings::pins;
-use hepto_k3s_settings::source::{ARCHIVE_EXTENSIONS, Archive};
+use hepto_k3s_settings::source::Archive;
 
+use super::download::{self, Download, Downloader};
 use super::interrupt::Interrupt;
-use super::{Options, download, k3s_binary};
+use super::k3s_binary::{self, Binary};
+use super::{Options, images};
 
 /// The value of `--k3s` that selects the pinned release.
 const DOWNLOAD: &str = "download";
@@ -18,60 +18,148 @@ const DOWNLOAD: &str = "download";
 /// The files that every node needs to run k3s.
 #[derive(Debug)]
 pub struct K3s {
-    pub binary: PathBuf,
-    /// The archive of k3s's own images. The simulated homes cannot reach a registry, so no pod
-    /// runs without it.
-    pub images: Option<PathBuf>,
+    pub binary: Binary,
+    /// The archives of k3s's own images. The simulated homes cannot reach a registry, so no pod
+    /// runs without them.
+    pub images: Vec<PathBuf>,
+}
+
+/// The files that are available, and what they can show.
+#[derive(Debug)]
+pub struct Obtained {
+    pub k3s: Option<K3s>,
+    pub scope: Scope,
+}
+
+/// What the demo shows. A reduced scope has its cause.
+#[derive(Debug)]
+pub enum Scope {
+    /// Kubernetes, with pods.
+    Pods,
+    /// Kubernetes without images.
+    NoPods(String),
+    MeshOnly(String),
+}
+
+impl Scope {
+    /// Returns what the demo lacks, the cause and the fix.
+    pub fn notice(&self) -> Option<String> {
+        let (limit, cause) = match self {
+            Scope::Pods => return None,
+            Scope::NoPods(cause) => ("no pods, and --break runs no application", cause),
+            Scope::MeshOnly(cause) => ("mesh only, without Kubernetes", cause),
+        };
+        Some(format!(
+            "{limit}: {cause}\n  \
+             To run pods, pass --auto with Internet access, or a k3s and the images of its release:\n  \
+             --k3s PATH --images ARCHIVE. `make demo` passes --auto, and the options in DEMO_ARGS=\"…\"."
+        ))
+    }
+}
+
+/// Validates the files that `options` names, and downloads the missing ones into `directory` or
+/// the cache. Images are downloaded only for `--auto` and `--break`, and only a release has any.
+pub fn obtain(
+    options: &Options,
+    directory: &Path,
+    interrupt: &Interrupt,
+) -> anyhow::Result<Obtained> {
+    let mesh_only = |cause| Obtained {
+        k3s: None,
+        scope: Scope::MeshOnly(cause),
+    };
+    if !options.wants_k3s() {
+        return Ok(mesh_only("no k3s was requested".to_owned()));
+    }
+    let mirror = download::mirror_url(options.mirror.as_deref())?;
+    let images = options.images.as_deref().map(images::find).transpose()?;
+    let mut images = images.unwrap_or_default();
+    let needs_images = images.is_empty() && (options.auto || options.simulate_outage);
+    let fetch = |version, is_optional| {
+        let release = Release {
+            version,
+            pin: None,
+            mirror: mirror.to_owned(),
+            ca_file: None,
+        };
+        let downloader = Downloader {
+            directory,
+            cache: options.cache.as_deref(),
+            is_optional,
+            interrupt,
+        };
+        downloader.fetch(release, needs_images.then_some(Archive::Release))
+    };
+
+    let local = options.k3s.as_deref();
+    let Some(path) = local.filter(|path| *path != Path::new(DOWNLOAD)) else {
+        let version = pins::get("K3S").parse().context("invalid versions.env")?;
+        return match fetch(version, options.k3s.is_none())? {
+            Download::Complete(acquired) => {
+                images.extend(acquired.images.map(|images| images.path));
+                let binary = k3s_binary::find(&acquired.path)?;
+                Ok(with_scope(binary, images, None))
+            }
+            Download::Unavailable(error) => Ok(mesh_only(format!(
+                "k3s cannot be downloaded: {}",
+                error.message()
+            ))),
+        };
+    };
+    let binary = k3s_binary::find(path)?;
+    let mut cause = None;
+    if needs_images && !binary.is_stand_in {
+        let release = binary.release.clone();
+        match release
+            .map(|version| fetch(version, options.auto))
+            .transpose()?
+        {
+            Some(Download::Complete(acquired)) => {
+                images.extend(acquired.images.map(|images| images.path));
+            }
+            Some(Download::Unavailable(error)) => {
+                let message = error.message();
+                cause = Some(format!("k3s's images cannot be downloaded: {message}"));
+            }
+            None => {
+                cause = Some("this k3s is not a release, so it has no images to download".into());
+            }
+        }
+    }
+    Ok(with_scope(binary, images, cause))
+}
+
+/// `cause` says why `images` is empty, although they were wanted.
+fn with_scope(binary: Binary, images: Vec<PathBuf>, cause: Option<String>) -> Obtained {
+    let scope = if binary.is_stand_in {
+        let path = binary.path.display();
+        Scope::MeshOnly(format!("{path} is the tests' stand-in for k3s"))
+    } else if images.is_empty() {
+        Scope::NoPods(cause.unwrap_or_else(|| "no images were requested".to_owned()))
+    } else {
+        Scope::Pods
+    };
+    Obtained {
+        k3s: Some(K3s { binary, images }),
+        scope,
+    }
 }
 
 impl K3s {
-    /// Validates the files that `options` names, and downloads the missing ones into `directory`.
-    /// Images are downloaded only for `--break`, and only a release has any. Returns `None` without
-    /// `--k3s`.
-    pub fn obtain(
-        options: &Options,
-        directory: &Path,
-        interrupt: &Interrupt,
-    ) -> anyhow::Result<Option<K3s>> {
-        let Some(source) = &options.k3s else {
-            return Ok(None);
-        };
-        let mirror = download::mirror_url(options.mirror.as_deref())?;
-        let mut images = options.images.as_deref().map(find_archive).transpose()?;
-        let archive = (options.simulate_outage && images.is_none()).then_some(Archive::Release);
-        let fetch = |version| {
-            let release = Release {
-                version,
-                pin: None,
-                mirror: mirror.to_owned(),
-                ca_file: None,
-            };
-            download::fetch(release, archive.clone(), directory, interrupt)
-        };
-        if source == Path::new(DOWNLOAD) {
-            let version = pins::get("K3S").parse().context("invalid versions.env")?;
-            let acquired = fetch(version)?;
-            return Ok(Some(K3s {
-                binary: acquired.path,
-                images: images.or(acquired.images.map(|images| images.path)),
-            }));
+    /// Returns what the progress messages call it.
+    pub fn name(&self) -> &'static str {
+        if self.binary.is_stand_in {
+            "the stand-in"
+        } else {
+            "k3s"
         }
-        let binary = k3s_binary::find(source)?;
-        if let Some(version) = binary.release
-            && archive.is_some()
-        {
-            images = fetch(version)?.images.map(|images| images.path);
-        }
-        Ok(Some(K3s {
-            binary: binary.path,
-            images,
-        }))
     }
 
-    /// Renders a node's `[k3s]` table without its header, and the tables that its pods need.
+    /// Renders a node's `[k3s]` table without its header, and the tables that its pods need. It
+    /// can name only the first archive.
     pub fn settings(&self, is_master: bool) -> String {
-        let mut text = format!("binary = {:?}\ndrain = \"5s\"\n", self.binary);
-        if let Some(images) = &self.images {
+        let mut text = format!("binary = {:?}\ndrain = \"5s\"\n", self.binary.path);
+        if let Some(images) = self.images.first() {
             text += &format!("airgap_images = {images:?}\n");
             if is_master {
                 // The first two are off by default. The third would only slow down the start.
@@ -83,28 +171,6 @@ impl K3s {
     }
 }
 
-/// Returns the absolute path of a readable archive that k3s can import.
-fn find_archive(path: &Path) -> Result<PathBuf, Diagnostic> {
-    let shown = path.display();
-    let name = path.to_string_lossy();
-    if !ARCHIVE_EXTENSIONS.iter().any(|end| name.ends_with(end)) {
-        let extensions = ARCHIVE_EXTENSIONS.join(", ");
-        return Err(diagnostic!(
-            E_K3S_IMAGES::extension,
-            path = shown,
-            extensions
-        ));
-    }
-    let unreadable = |reason| diagnostic!(E_K3S_IMAGES::configured_file, path = shown, reason);
-    // A symbolic link is not resolved, because its target may have another extension.
-    let found = File::open(path).and_then(|_| std::path::absolute(path));
-    match found {
-        Ok(found) if found.is_file() => Ok(found),
-        Ok(_) => Err(unreadable(Text::verbatim("it is not a regular file"))),
-        Err(error) => Err(unreadable(Text::verbatim(error))),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,11 +178,15 @@ mod tests {
     #[test]
     fn nodes_with_images_import_them_and_offer_backup_space() {
         let mut k3s = K3s {
-            binary: "/k3s".into(),
-            images: None,
+            binary: Binary {
+                path: "/k3s".into(),
+                release: None,
+                is_stand_in: false,
+            },
+            images: Vec::new(),
         };
         assert_eq!(k3s.settings(true), "binary = \"/k3s\"\ndrain = \"5s\"\n");
-        k3s.images = Some("/images.tar".into());
+        k3s.images.push("/images.tar".into());
         let agent = k3s.settings(false);
         assert!(agent.contains("airgap_images = \"/images.tar\"\n"));
         assert!(agent.contains("[backup]"));

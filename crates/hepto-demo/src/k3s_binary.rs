@@ -18,6 +18,8 @@ pub struct Binary {
     pub path: PathBuf,
     /// Its version, unless it was built from an untagged commit.
     pub release: Option<Version>,
+    /// Whether it is the tests' stand-in, which runs no containers.
+    pub is_stand_in: bool,
 }
 
 /// Locates a k3s binary, and queries its version.
@@ -39,6 +41,7 @@ pub fn find(path: &Path) -> Result<Binary, Diagnostic> {
         return Ok(Binary {
             path: found,
             release: version.and_then(|version| version.parse().ok()),
+            is_stand_in: first.ends_with("(stand-in)"),
         });
     }
     Err(match first {

@@ -11,13 +11,16 @@ mod failover;
 mod guestbook;
 mod home;
 mod homes;
+mod images;
 mod interrupt;
 mod k3s;
 mod k3s_binary;
+mod kubernetes;
 mod master;
 mod measure;
 mod notification;
 mod progress;
+mod retry;
 mod status;
 mod webhook;
 
@@ -30,8 +33,11 @@ use nix::unistd::geteuid;
 
 use homes::Homes;
 use interrupt::Interrupt;
-use k3s::K3s;
+use k3s::{Obtained, Scope};
 use progress::{Progress, print_stderr, print_stdout};
+
+const NEXT_STEP: &str = "Next step: install hepto-node on a machine of your own, and run \
+    `sudo hepto-node create NAME` there.\nThe manual starts at docs/start/install.md.";
 
 /// The size of the demo and its optional steps.
 #[derive(Debug)]
@@ -39,9 +45,14 @@ pub struct Options {
     /// The number of homes, from 2 to 20.
     pub nodes: u8,
     /// A k3s binary to run in each home, or `download` for the pinned release. Without one, the
-    /// nodes run only the mesh.
+    /// nodes run only the mesh, unless `auto` is set.
     pub k3s: Option<PathBuf>,
-    /// An archive of k3s's container images, instead of the release's.
+    /// Whether to download the k3s and the images that no other option names, and to continue
+    /// without them if they are unavailable.
+    pub auto: bool,
+    /// A directory that keeps the downloads for the next run.
+    pub cache: Option<PathBuf>,
+    /// An archive of k3s's container images, or a directory of them, instead of the release's.
     pub images: Option<PathBuf>,
     /// The base URL of k3s's releases, instead of the official one.
     pub mirror: Option<String>,
@@ -50,6 +61,12 @@ pub struct Options {
     pub simulate_outage: bool,
     /// Whether to leave the nodes running when the demo exits.
     pub keep: bool,
+}
+
+impl Options {
+    fn wants_k3s(&self) -> bool {
+        self.auto || self.k3s.is_some()
+    }
 }
 
 /// Sets up the homes, runs the measurements, and tears everything down.
@@ -72,44 +89,58 @@ pub fn run(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 fn run_demo(options: &Options, interrupt: &Interrupt) -> anyhow::Result<ExitCode> {
-    let mut homes = Homes::open(options.k3s.is_some())?;
-    homes.k3s = K3s::obtain(options, &homes.directory, interrupt)?;
-    let has_images = homes.k3s.as_ref().is_some_and(|k3s| k3s.images.is_some());
-    if options.simulate_outage && options.k3s.is_some() && !has_images {
-        print_stderr(
-            "this k3s is not a release, so it has no images to download; \
-             without --images ARCHIVE, --break runs no application",
-        );
+    let mut homes = Homes::open(options.wants_k3s())?;
+    let Obtained { k3s, scope } = k3s::obtain(options, &homes.directory, interrupt)?;
+    homes.k3s = k3s;
+    let notice = scope.notice();
+    if let Some(notice) = &notice {
+        print_stderr(notice);
     }
-    // Declared after `homes`, so that the bar is cleared before the teardown prints its warnings.
-    let progress = Progress::new();
-    homes.build(options.nodes.into(), &progress, interrupt)?;
-    homes.start()?;
-    homes.wait_for_mesh(&progress, interrupt)?;
-    if options.k3s.is_some() {
-        homes.wait_for_k3s(&progress, interrupt)?;
+    show_mesh(&mut homes, options.nodes.into(), interrupt)?;
+    let has_kubernetes = !matches!(scope, Scope::MeshOnly(_));
+    if has_kubernetes {
+        kubernetes::show_nodes(&homes, interrupt)?;
     }
-    let reachability = measure::reachability(&homes, &progress, interrupt)?;
-    progress.step("measuring throughput", 1);
-    let stream = measure::stream(&homes)?;
-    progress.done();
-
-    print_stdout(&homes.node_table())?;
-    print_stdout(&reachability)?;
-    print_stdout(&stream)?;
-    if options.simulate_outage && has_images {
-        failover::run(&mut homes, interrupt)?;
+    if matches!(scope, Scope::Pods) {
+        let page = kubernetes::show_request(&homes, interrupt)?;
+        if options.simulate_outage {
+            failover::run(&mut homes, &page, interrupt)?;
+        }
     } else if options.simulate_outage {
         measure::simulate_outage(&homes, interrupt)?;
     }
     interrupt.check()?;
+
+    let waits = !options.keep && io::stdout().is_terminal();
+    if options.keep || waits {
+        print_stdout(&homes.usage_hints(has_kubernetes))?;
+    }
+    if let Some(notice) = &notice {
+        print_stdout(&format!("This run was limited: {notice}\n"))?;
+    }
+    print_stdout(NEXT_STEP)?;
     if options.keep {
-        print_stdout(&homes.usage_hints())?;
         print_stdout(&format!("To stop the demo: {}", homes.keep()))?;
-    } else if io::stdout().is_terminal() {
-        print_stdout(&homes.usage_hints())?;
-        print_stdout("Ctrl-C stops the demo and leaves nothing behind.")?;
+    } else if waits {
+        print_stdout("Ctrl-C stops the nodes and removes the homes.")?;
         interrupt.wait();
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the homes, waits for their nodes, and prints the measurements of the mesh.
+fn show_mesh(homes: &mut Homes, count: usize, interrupt: &Interrupt) -> anyhow::Result<()> {
+    let progress = Progress::new();
+    homes.build(count, &progress, interrupt)?;
+    homes.start()?;
+    homes.wait_for_mesh(&progress, interrupt)?;
+    homes.wait_for_k3s(&progress, interrupt)?;
+    let reachability = measure::reachability(homes, &progress, interrupt)?;
+    progress.step("measuring throughput", 1);
+    let stream = measure::stream(homes)?;
+    progress.done();
+
+    print_stdout(&homes.node_table())?;
+    print_stdout(&reachability)?;
+    print_stdout(&stream)
 }

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 
 /// Arguments of `demo`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("kubernetes").args(["k3s", "auto"]).multiple(true))]
 pub struct DemoArgs {
     /// Number of homes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=20))]
@@ -14,13 +15,19 @@ pub struct DemoArgs {
     /// Also run k3s in each home: this binary, or `download` for the release that new clusters get
     #[arg(long, value_name = "PATH|download")]
     k3s: Option<PathBuf>,
-    /// Import this archive of k3s's images; by default, --break downloads that of the release
-    #[arg(long, value_name = "ARCHIVE", requires = "k3s")]
+    /// Run k3s and pods if possible: download what is missing, or else run only the mesh
+    #[arg(long)]
+    auto: bool,
+    /// Keep the downloads in this directory, and reuse them
+    #[arg(long, value_name = "DIR", requires = "kubernetes")]
+    cache: Option<PathBuf>,
+    /// Import this archive of k3s's images, or those in this directory; by default, --auto and --break download the release's
+    #[arg(long, value_name = "ARCHIVE", requires = "kubernetes")]
     images: Option<PathBuf>,
     /// Download k3s from this HTTPS mirror of its releases
-    #[arg(long, value_name = "URL", requires = "k3s")]
+    #[arg(long, value_name = "URL", requires = "kubernetes")]
     mirror: Option<String>,
-    /// Disconnect one home and reconnect it; with --k3s, destroy it and recover its application
+    /// Disconnect one home and reconnect it; with pods, destroy it and recover its application
     #[arg(long = "break")]
     cut: bool,
     /// Leave everything running at the end
@@ -33,6 +40,8 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     hepto_demo::run(&hepto_demo::Options {
         nodes: args.nodes,
         k3s: args.k3s,
+        auto: args.auto,
+        cache: args.cache,
         images: args.images,
         mirror: args.mirror,
         simulate_outage: args.cut,
