@@ -1,12 +1,13 @@
-//! Runs the reference's minimal `node.toml` in the foreground, then with the systemd unit's command.
+//! Runs the README's `node.toml` in the foreground, then with the systemd unit's command.
 
 use hepto_tests::{TIMEOUT, isolated_for, minutes, within};
 
 use super::host::{Host, internet};
 use super::k3s_mirror;
-use super::page::blocks;
+use super::page::README;
 
-const PAGE: &str = include_str!("../../../docs/reference/minimal-node.md");
+const START_UNIT: &str =
+    "cp node.toml /etc/hepto/grumpy.toml; systemctl enable --now hepto-node@grumpy";
 
 fn wait_for_k3s(host: &Host) {
     within(2 * TIMEOUT, "k3s is ready", || {
@@ -22,8 +23,10 @@ fn wait_for_k3s(host: &Host) {
 #[test]
 fn minimal_config_runs_k3s() {
     isolated_for(minutes(3), || {
+        let blocks = README.section("Run a node");
         // The tests share the host's cgroups, whose names contain the cluster's.
-        let [config, run, service] = blocks(&PAGE.replace("acides", "minimal"));
+        let [config, run, _create] = blocks.map(|block| block.replace("acides", "minimal"));
+        assert!(run.ends_with("\nhepto-node run --config node.toml\n"));
         let internet = internet();
         let host = Host::new("grumpy", 1, &internet);
         host.install("apt install ./hepto-node.deb");
@@ -34,7 +37,7 @@ fn minimal_config_runs_k3s() {
         host.run_in_home_dir(&format!("{} >log 2>&1 &", run.trim()));
         wait_for_k3s(&host);
         host.run("hepto-node stop");
-        host.run_in_home_dir(&service);
+        host.run_in_home_dir(START_UNIT);
         wait_for_k3s(&host);
         host.run("hepto-node stop");
     });

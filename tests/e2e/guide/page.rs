@@ -4,6 +4,7 @@ use std::fs;
 
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
+pub const README: Page = Page("../README.md");
 pub const INSTALL: Page = Page("start/install.md");
 pub const TRUST: Page = Page("host/trust.md");
 pub const JOIN: Page = Page("host/join.md");
