@@ -47,7 +47,7 @@ impl KubernetesVersion {
     /// `UnknownVersionInteroperabilityProxy` can be disabled. An API server exits on a locked or
     /// removed gate, so check pkg/features/kube_features.go before adding a version.
     pub fn has_optional_peer_leases(self) -> bool {
-        (28..=36).contains(&self.minor)
+        (28..=37).contains(&self.minor)
     }
 
     /// Returns whether k3s's containerd configuration imports a drop-in directory: since v1.36, and

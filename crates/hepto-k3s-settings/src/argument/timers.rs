@@ -165,12 +165,23 @@ mod tests {
 
     #[test]
     fn feature_gates_are_set_only_on_known_versions() {
-        for unknown in ["v1.27.9", "v1.37.0"] {
+        for unknown in ["v1.27.9", "v1.38.0"] {
             assert!(!added("a b c", "", unknown).contains("kube-apiserver-arg"));
         }
         let older = added("a b c", "", "v1.33.4");
         assert!(older.contains(NO_PEER_LEASES) && !older.contains(NO_SIZE_ESTIMATES));
         assert!(added("a b c", "", "v1.34.0").contains(NO_SIZE_ESTIMATES));
+    }
+
+    /// If this fails after a change of `versions.env`, see `has_optional_peer_leases`.
+    #[test]
+    fn pinned_and_next_k3s_get_all_idle_arguments() {
+        for pin in ["K3S", "K3S_NEXT"] {
+            let added = added("a b c", "", crate::pins::get(pin));
+            for argument in [NO_PEER_LEASES, NO_SIZE_ESTIMATES, COUNT_PERIOD] {
+                assert!(added.contains(argument), "{pin} lacks {argument}");
+            }
+        }
     }
 
     #[test]
