@@ -179,6 +179,9 @@ fn error_text_with_http_200_is_not_up_to_date() {
         mars.start();
         mars.wait_for_problem("W-DDNS-UPDATE", LONG);
         assert_eq!(mars.field("/ddns/up_to_date"), false);
+        for text in [mars.field("/problems").to_string(), mars.log()] {
+            assert!(text.contains("Unable to locate"), "{text}");
+        }
         provider.state().error_text = None;
         lab.secret("ddns.token", TOKEN);
         wait_for_address(&mars, &provider, public(1));

@@ -137,7 +137,15 @@ pub fn send_update(
     let roots = hepto_http::trusted_roots(None).map_err(Failure::io)?;
     let client = Client::resolve(settings)?;
     enter().map_err(Failure::io)?;
-    client.update(update, token, &roots, REQUEST_TIMEOUT)
+    let result = client.update(update, token, &roots, REQUEST_TIMEOUT);
+    // A problem is logged only when its code appears, so a later reason would be missing.
+    if let Err(failure @ (Failure::Rejected(_) | Failure::Refused(_) | Failure::Unexpected(_))) =
+        &result
+    {
+        let cause = failure.cause();
+        tracing::info!(name = %settings.name, %cause, "an update of the DNS name has failed");
+    }
+    result
 }
 
 /// Returns the sorted addresses of a name. `None` stands for both a missing record and an
@@ -239,6 +247,13 @@ mod tests {
     }
 
     #[test]
+    fn refusal_has_its_reason_without_the_token() {
+        let server = serve("HTTP/1.1 403 X\r\nContent-Length: 25\r\n\r\n/s3cret-t0ken has expired");
+        let expected = Failure::Refused("HTTP 403: [redacted] has expired".into());
+        assert_eq!(update(server, LONG), Err(expected));
+    }
+
+    #[test]
     fn hanging_provider_hits_the_timeout() {
         for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ngo"] {
             let result = update(serve(response), Duration::from_secs(1));
@@ -249,7 +264,7 @@ mod tests {
     #[test]
     fn redirect_is_not_followed() {
         let server = serve("HTTP/1.1 302 X\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n");
-        assert_eq!(update(server, LONG), Err(Failure::Unexpected(302)));
+        assert_eq!(update(server, LONG), Err(Failure::unexpected(302, "")));
     }
 
     #[test]

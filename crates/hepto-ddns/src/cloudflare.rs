@@ -11,8 +11,10 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::address::{Ipv4, Target};
+use crate::excerpt::excerpt;
+use crate::redaction::Redactor;
 use crate::request::Request;
-use crate::response::{Receipt, Response};
+use crate::response::{Receipt, Response, explain};
 use crate::retry::Failure;
 use crate::settings::Settings;
 
@@ -30,6 +32,7 @@ type Transport<'a> = &'a mut dyn FnMut(&Request) -> Result<Response, Failure>;
 struct Api<'a> {
     url: &'a str,
     token: &'a str,
+    redactor: Redactor,
     send: Transport<'a>,
 }
 
@@ -41,7 +44,13 @@ pub(crate) fn publish<'a>(
     send: Transport<'a>,
 ) -> Result<Receipt, Failure> {
     let url = settings.url.trim_end_matches('/');
-    let mut api = Api { url, token, send };
+    let redactor = Redactor::new(settings, token);
+    let mut api = Api {
+        url,
+        token,
+        redactor,
+        send,
+    };
     let name = &settings.name;
     let ipv4 = match target.ipv4 {
         Some(Ipv4::Address(address)) => Some(address),
@@ -72,7 +81,7 @@ impl Api<'_> {
         })?;
         let mut lines = response.body.lines();
         let address = lines.find_map(|line| line.strip_prefix("ip=")?.parse().ok());
-        address.ok_or_else(|| failure(&response, &Value::Null))
+        address.ok_or_else(|| failure(&response, &Value::Null, &self.redactor))
     }
 
     /// Returns the ID of the most specific zone that contains the name.
@@ -96,7 +105,7 @@ impl Api<'_> {
     /// Returns the listed objects that have exactly this name.
     fn list(&mut self, path: &str, name: &str) -> Result<Vec<Value>, Failure> {
         let Value::Array(mut objects) = self.call(path, None)? else {
-            return Err(Failure::Unexpected(200));
+            return Err(Failure::unexpected(200, ""));
         };
         objects.retain(|object| object["name"] == name);
         Ok(objects)
@@ -112,24 +121,27 @@ impl Api<'_> {
         })?;
         let mut json: Value = serde_json::from_str(&response.body).unwrap_or_default();
         if json["success"] != true {
-            return Err(failure(&response, &json));
+            return Err(failure(&response, &json, &self.redactor));
         }
         Ok(json["result"].take())
     }
 }
 
-/// Takes only the error's number from the body.
-fn failure(response: &Response, json: &Value) -> Failure {
+/// `json` is the parsed body, or null.
+fn failure(response: &Response, json: &Value, redactor: &Redactor) -> Failure {
+    let message = json["errors"][0]["message"].as_str();
+    let excerpt = excerpt(message.unwrap_or(&response.body), redactor);
     match (response.status, json["errors"][0]["code"].as_u64()) {
         (429, _) => Failure::RateLimited(response.retry_after.or(Some(BLOCK_TIME))),
-        (_, Some(INVALID_HEADER)) => Failure::Rejected("not an API token".into()),
-        (status, Some(code)) if CONFLICTS.contains(&code) => Failure::Unexpected(status),
+        (_, Some(INVALID_HEADER)) => Failure::Rejected(explain("not an API token", &excerpt)),
+        (status, Some(code)) if CONFLICTS.contains(&code) => Failure::unexpected(status, &excerpt),
         // A token's permissions and address filter can change while the token stays the same.
         (401 | 403, Some(code)) => refused(&format!(
-            "error {code}: the token is invalid, has an address filter, or may not edit this zone's DNS"
+            "{}; the token is invalid, has an address filter, or may not edit this zone's DNS",
+            explain(&format!("error {code}"), &excerpt)
         )),
-        (400..=499, Some(code)) => refused(&format!("error {code}")),
-        (status, _) => Failure::Unexpected(status),
+        (400..=499, Some(code)) => refused(&explain(&format!("error {code}"), &excerpt)),
+        (status, _) => Failure::unexpected(status, &excerpt),
     }
 }
 
@@ -306,6 +318,22 @@ mod tests {
         server.is_read_only = true;
         let cause = update(server, TOKEN, None).unwrap_err().cause().to_string();
         assert!(cause.contains("may not edit"), "{cause}");
+    }
+
+    #[test]
+    fn error_message_is_shown_without_the_token() {
+        let redactor = Redactor::new(&Settings::example(Provider::Cloudflare), TOKEN);
+        for (status, code) in [(400, 1004), (400, INVALID_HEADER), (403, 9109), (500, 1000)] {
+            let message = format!("Bearer {TOKEN} is wrong");
+            let json = json!({ "errors": [{ "code": code, "message": message }] });
+            let response = Response {
+                status,
+                retry_after: None,
+                body: json.to_string(),
+            };
+            let cause = failure(&response, &json, &redactor).cause().to_string();
+            assert!(cause.contains("Bearer [redacted] is wrong"), "{cause}");
+        }
     }
 
     #[test]

@@ -8,7 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 use crate::address::{Ipv4, Target, Update};
+use crate::excerpt::excerpt;
 use crate::provider::Provider;
+use crate::redaction::Redactor;
 use crate::response::{Receipt, Response, interpret};
 use crate::retry::Failure;
 use crate::settings::Settings;
@@ -30,11 +32,17 @@ pub(crate) fn exchange(
     update: Update,
     mut send: impl FnMut(&Request) -> Result<Response, Failure>,
 ) -> Result<Receipt, Failure> {
+    let redactor = Redactor::new(settings, token);
     let mut publish = |ipv4, ipv6| {
         let target = Target { ipv4, ipv6 };
         let mut receipt = Receipt::Unknown;
         for request in requests(settings, token, Update { target, ..update }) {
-            let next = interpret(settings.provider, &send(&request)?)?;
+            let response = send(&request)?;
+            let next = interpret(settings.provider, &response, &redactor)?;
+            if next == Receipt::Unknown {
+                let body = excerpt(&response.body, &redactor);
+                tracing::info!(name = %settings.name, body, "the DNS provider's response has an unknown format");
+            }
             receipt = next
                 .ipv4()
                 .or(receipt.ipv4())

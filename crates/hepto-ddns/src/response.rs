@@ -1,12 +1,14 @@
-//! Interprets a provider's response. The body may echo the token, so only known return codes and
-//! addresses are taken from it.
+//! Interprets a provider's response. The body may echo the token, so only known return codes,
+//! addresses and a redacted excerpt are taken from it.
 
 use std::net::Ipv4Addr;
 
 use hepto_base::Seconds;
 use serde::{Deserialize, Serialize};
 
+use crate::excerpt::excerpt;
 use crate::provider::Provider;
+use crate::redaction::Redactor;
 use crate::retry::Failure;
 
 /// The dyndns2 return codes after which a client must not retry by itself.
@@ -62,37 +64,60 @@ pub(crate) struct Response {
     pub body: String,
 }
 
-pub(crate) fn interpret(provider: Provider, response: &Response) -> Result<Receipt, Failure> {
+pub(crate) fn interpret(
+    provider: Provider,
+    response: &Response,
+    redactor: &Redactor,
+) -> Result<Receipt, Failure> {
     let body = response.body.trim_start_matches('\u{feff}');
     let mut words = body.split_whitespace().flat_map(|word| word.split(','));
     let code = words.next().unwrap_or_default().to_ascii_lowercase();
     let code = code.trim_end_matches(':');
+    let reason = |summary: &str| explain(summary, &excerpt(body, redactor));
+    let unexpected = || Failure::unexpected(response.status, &excerpt(body, redactor));
     match (response.status, code) {
         (429, _) if provider == Provider::Desec => Err(Failure::RateLimited(
             response.retry_after.or(Some(CONFLICT_DELAY)),
         )),
         (429, _) => Err(Failure::RateLimited(response.retry_after)),
-        _ if FATAL_CODES.contains(&code) => Err(Failure::Rejected(code.to_owned())),
-        (401, _) => Err(Failure::Rejected("badauth".to_owned())),
+        _ if FATAL_CODES.contains(&code) => Err(Failure::Rejected(reason(code))),
+        (401, _) => Err(Failure::Rejected(reason("badauth"))),
         (300.., _) if response.retry_after.is_some() => {
             Err(Failure::RateLimited(response.retry_after))
         }
         (_, "911" | "dnserr") => Err(Failure::Unavailable),
-        (_, "ko") => Err(Failure::Refused("KO".to_owned())),
+        (_, "ko") => Err(Failure::Refused(reason("KO"))),
         (200..=299, "good" | "nochg" | "ok") => match words.find_map(|word| word.parse().ok()) {
             // In dyndns2 this address means that the request was ignored.
             Some(Ipv4Addr::LOCALHOST) => Err(Failure::Refused("good 127.0.0.1".to_owned())),
             address => Ok(address.map_or(Receipt::Success, Receipt::Address)),
         },
         (status @ 200..=299, _) => match reports_success(body) {
-            Some(false) => Err(Failure::Refused(format!("HTTP {status}: error"))),
+            Some(false) => Err(Failure::Refused(reason(&format!("HTTP {status}")))),
             Some(true) if provider.is_generic() => Ok(Receipt::Success),
             None if provider == Provider::Url && code.is_empty() => Ok(Receipt::Success),
             None if provider == Provider::Url => Ok(Receipt::Unknown),
-            _ => Err(Failure::Unexpected(status)),
+            _ => Err(unexpected()),
         },
-        (status @ 400..=499, _) if status != 408 => Err(Failure::Refused(format!("HTTP {status}"))),
-        (status, _) => Err(Failure::Unexpected(status)),
+        (status @ 400..=499, _) if status != 408 => {
+            Err(Failure::Refused(reason(&format!("HTTP {status}"))))
+        }
+        _ => Err(unexpected()),
+    }
+}
+
+/// Appends the provider's explanation to a return code or status, without repeating that code.
+pub(crate) fn explain(summary: &str, excerpt: &str) -> String {
+    let (first, rest) = excerpt.split_once([' ', ':', ',']).unwrap_or((excerpt, ""));
+    let explanation = if first.eq_ignore_ascii_case(summary) {
+        rest.trim_start()
+    } else {
+        excerpt
+    };
+    if explanation.is_empty() {
+        summary.to_owned()
+    } else {
+        format!("{summary}: {explanation}")
     }
 }
 
@@ -128,18 +153,24 @@ mod tests {
     use hepto_base::Seconds;
 
     use super::*;
+    use crate::Settings;
 
     type Outcome = Result<Receipt, Failure>;
     const PUBLISHED: Outcome = Ok(Receipt::Address(Ipv4Addr::new(192, 0, 2, 1)));
 
     fn check(provider: Provider, cases: &[(u16, Option<u64>, &str, Outcome)]) {
+        let redactor = Redactor::new(&Settings::example(provider), "s3cr3t");
         for (status, retry_after, body, expected) in cases.iter().cloned() {
             let response = Response {
                 status,
                 retry_after: retry_after.map(Seconds),
                 body: body.to_owned(),
             };
-            assert_eq!(interpret(provider, &response), expected, "{status} {body}");
+            assert_eq!(
+                interpret(provider, &response, &redactor),
+                expected,
+                "{status} {body}"
+            );
         }
     }
 
@@ -156,7 +187,12 @@ mod tests {
         let cases = [
             (200, None, "good", Ok(Receipt::Success)),
             (401, None, "badauth", rejected("badauth")),
-            (401, None, "Invalid token.", rejected("badauth")),
+            (
+                401,
+                None,
+                "Invalid token.",
+                rejected("badauth: Invalid token."),
+            ),
             (404, None, "nohost", rejected("nohost")),
             (400, None, "{}", refused("HTTP 400")),
             (
@@ -172,9 +208,26 @@ mod tests {
                 "",
                 Err(Failure::RateLimited(Some(Seconds(9)))),
             ),
-            (502, None, "<html>", Err(Failure::Unexpected(502))),
+            (502, None, "<html>", Err(Failure::unexpected(502, ""))),
         ];
         check(Provider::Desec, &cases);
+    }
+
+    #[test]
+    fn desec_validation_error_is_shown_once() {
+        let conflict = "- non_field_errors:\n  - 'RRset with conflicting type present: database \
+                        (CNAME). (No other RRsets are allowed\n    alongside CNAME.)'\n";
+        let reason = "HTTP 400: RRset with conflicting type present: database (CNAME). \
+                      (No other RRsets are allowed alongside CNAME.)";
+        for body in [conflict.repeat(2), format!("{conflict}- {{}}\n")] {
+            check(Provider::Desec, &[(400, None, &body, refused(reason))]);
+        }
+    }
+
+    #[test]
+    fn explanation_does_not_change_which_failures_concern_a_name() {
+        assert!(Failure::Rejected(explain("nohost", "no such name")).may_concern_a_name());
+        assert!(!Failure::Rejected(explain("badauth", "nohost")).may_concern_a_name());
     }
 
     #[test]
@@ -187,12 +240,24 @@ mod tests {
             (200, None, "good 2001:db8::1", Ok(Receipt::Success)),
             (200, None, "good 127.0.0.1", refused("good 127.0.0.1")),
             (200, None, "nohost\n", rejected("nohost")),
+            (
+                200,
+                None,
+                "NOHOST: no such name",
+                rejected("nohost: no such name"),
+            ),
+            (
+                200,
+                None,
+                "Jeton s3cr3t inconnu",
+                Err(Failure::unexpected(200, "Jeton [redacted] inconnu")),
+            ),
             (200, None, "badsys", rejected("badsys")),
             (200, None, "abuse", rejected("abuse")),
             (200, None, "911", Err(Failure::Unavailable)),
-            (200, None, "<html>", Err(Failure::Unexpected(200))),
-            (200, None, "", Err(Failure::Unexpected(200))),
-            (302, None, "", Err(Failure::Unexpected(302))),
+            (200, None, "<html>", Err(Failure::unexpected(200, ""))),
+            (200, None, "", Err(Failure::unexpected(200, ""))),
+            (302, None, "", Err(Failure::unexpected(302, ""))),
         ];
         check(Provider::Ovh, &cases);
         check(Provider::Dyndns2, &cases);
@@ -210,6 +275,12 @@ mod tests {
                 Ok(Receipt::Success),
             ),
             (200, None, "KO", refused("KO")),
+            (
+                200,
+                None,
+                "KO\nno such domain",
+                refused("KO: no such domain"),
+            ),
         ];
         check(Provider::DuckDns, &cases);
     }
@@ -220,7 +291,12 @@ mod tests {
             (200, None, "addresses updated", Ok(Receipt::Success)),
             (204, None, "", Ok(Receipt::Success)),
             (200, None, "badauth", rejected("badauth")),
-            (403, None, "bad token abc", refused("HTTP 403")),
+            (
+                403,
+                None,
+                "bad token s3cr3t",
+                refused("HTTP 403: bad token [redacted]"),
+            ),
         ];
         check(Provider::Url, &cases);
     }
@@ -228,13 +304,26 @@ mod tests {
     #[test]
     fn body_of_http_200_is_an_error_only_if_that_is_certain() {
         let errors = [
-            "ERROR: Unable to locate this record",
-            "Error: wrong key, so the record has not changed",
-            "Invalid token s3cret",
-            r#"{"success": false}"#,
-            r#"{"id":1,"status":"ERROR"}"#,
-            "<response><ErrCount>1</ErrCount></response>",
+            (
+                "ERROR: Unable to locate this record",
+                ": ERROR: Unable to locate this record",
+            ),
+            (
+                "Error: the record has not changed",
+                ": Error: the record has not changed",
+            ),
+            ("Invalid token s3cr3t", ": Invalid token [redacted]"),
+            (r#"{"success": false}"#, ""),
+            (r#"{"id":1,"status":"ERROR"}"#, ": ERROR"),
+            (
+                "<r><ErrCount>1</ErrCount><Err1>No domain</Err1></r>",
+                ": 1 No domain",
+            ),
         ];
+        for (body, explanation) in errors {
+            let expected = refused(&format!("HTTP 200{explanation}"));
+            check(Provider::Url, &[(200, None, body, expected)]);
+        }
         let successes = [
             "ERROR: Address 192.0.2.1 has not changed.",
             "Updated a.example to 192.0.2.1 in 0.029 seconds",
@@ -248,7 +337,6 @@ mod tests {
             r#"{"error":""}"#,
         ];
         for (bodies, expected) in [
-            (&errors[..], refused("HTTP 200: error")),
             (&successes[..], Ok(Receipt::Success)),
             (&unknown[..], Ok(Receipt::Unknown)),
         ] {

@@ -23,24 +23,40 @@ const MAX_RETRY_AFTER: Duration = Duration::from_hours(24);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Failure {
-    /// The protocol forbids a retry until the user has acted. Holds the dyndns2 return code.
+    /// The protocol forbids a retry until the user has acted. Holds the dyndns2 return code,
+    /// followed by any explanation.
     Rejected(String),
     /// A refusal that does not show whether it is permanent: `KO`, an error message, or an HTTP
-    /// client error.
+    /// client error. Holds the provider's reason.
     Refused(String),
     /// HTTP 429, or another error with `Retry-After`. Holds that header.
     RateLimited(Option<Seconds>),
     /// `911` or `dnserr`.
     Unavailable,
-    /// Any other response. Holds the HTTP status.
-    Unexpected(u16),
+    /// Any other response.
+    Unexpected(UnexpectedResponse),
     /// No complete response arrived in time.
     Timeout,
     /// The request could not be sent.
     Io(String),
 }
 
+/// A response that is neither a success nor a known error. Only its status is saved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct UnexpectedResponse {
+    status: u16,
+    #[serde(skip)]
+    excerpt: String,
+}
+
 impl Failure {
+    /// `excerpt` is from the body, and must be free of secrets.
+    pub fn unexpected(status: u16, excerpt: &str) -> Failure {
+        let excerpt = excerpt.to_owned();
+        Failure::Unexpected(UnexpectedResponse { status, excerpt })
+    }
+
     /// Wraps a local error.
     pub fn io(error: impl ToString) -> Failure {
         Failure::Io(error.to_string())
@@ -75,7 +91,7 @@ impl Failure {
     /// Whether a request with the same token for another name could succeed.
     pub fn may_concern_a_name(&self) -> bool {
         match self {
-            Failure::Rejected(code) => code == "nohost",
+            Failure::Rejected(reason) => reason.starts_with("nohost"),
             failure => matches!(failure, Failure::Refused(_)),
         }
     }
@@ -94,7 +110,13 @@ impl Failure {
             Failure::Rejected(reason) | Failure::Refused(reason) => text!(ddns_refused, reason),
             Failure::RateLimited(_) => text!(ddns_rate_limited),
             Failure::Unavailable => text!(ddns_unavailable),
-            Failure::Unexpected(status) => text!(ddns_unexpected, status),
+            Failure::Unexpected(UnexpectedResponse { status, excerpt }) => {
+                if excerpt.is_empty() {
+                    text!(ddns_unexpected, status)
+                } else {
+                    text!(ddns_unexpected_body, status, excerpt)
+                }
+            }
             Failure::Timeout => text!(ddns_timeout),
             Failure::Io(error) => Text::verbatim(error),
         }
@@ -107,4 +129,19 @@ pub fn next_delay(backoff: Backoff, previous: Seconds) -> Seconds {
     let mut delays = (0..u64::BITS).map(|retries| backoff.delay(retries));
     let longer = delays.find(|delay| Seconds::from(*delay) > previous);
     longer.unwrap_or(backoff.max).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unexpected_response_is_shown_with_its_body_and_saved_as_its_status() {
+        let failure = Failure::unexpected(502, "Bad Gateway");
+        assert!(failure.cause().to_string().contains("502 (Bad Gateway)"));
+        let saved = serde_json::to_string(&failure).unwrap();
+        assert_eq!(saved, r#"{"unexpected":502}"#);
+        let loaded: Failure = serde_json::from_str(&saved).unwrap();
+        assert!(loaded.cause().to_string().ends_with("502"));
+    }
 }

@@ -26,6 +26,7 @@ use crate::retry::{Failure, next_delay};
 use crate::settings::Settings;
 use rate_limit::SharedLimit;
 use verification::LOOKUP_INTERVAL;
+pub use verification::NEGATIVE_CACHE_TIME;
 
 /// Time for which a reason must persist before it causes an update.
 const SETTLE_TIME: Duration = Duration::from_secs(5);

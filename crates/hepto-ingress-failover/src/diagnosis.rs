@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_ddns::Failure;
+use hepto_ddns::{Failure, NEGATIVE_CACHE_TIME, Record};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use crate::dns_records::{Name, Names, Slot};
@@ -99,8 +99,15 @@ pub(crate) fn health_problems(health: &Health, now: Timestamp) -> Vec<Diagnostic
 }
 
 fn points_elsewhere(name: &Name, now: Timestamp) -> bool {
-    name.mismatch_since
-        .is_some_and(|since| now >= since + MISMATCH_DELAY)
+    let Some(since) = name.mismatch_since else {
+        return false;
+    };
+    if name.record.as_ref().is_some_and(Record::is_empty) {
+        // A resolver may have cached the absence just before the update.
+        now >= name.first_update_at.unwrap_or(since) + NEGATIVE_CACHE_TIME
+    } else {
+        now >= since + MISMATCH_DELAY
+    }
 }
 
 pub(crate) fn names(names: &Names, own: &[IpAddr], now: Timestamp) -> Vec<DnsNameStatus> {

@@ -31,6 +31,9 @@ pub(crate) struct Name {
     pub record: Option<Record>,
     /// Since when the record has been empty, or has had an address of no known ingress node.
     pub mismatch_since: Option<Timestamp>,
+    /// When the provider first accepted an update during that time. Later ones do not count, or
+    /// periodic probes would hide a lasting failure.
+    pub first_update_at: Option<Timestamp>,
 }
 
 /// An updater, and the index of its name.
@@ -95,6 +98,7 @@ impl Names {
             name: name.clone(),
             record: None,
             mismatch_since: None,
+            first_update_at: None,
         };
         Names {
             names: names.iter().map(name).collect(),
@@ -149,6 +153,9 @@ impl Names {
             let differs = |record: &Record| record.is_empty() || !record.addresses().all(&is_known);
             let since = name.mismatch_since.unwrap_or(now);
             name.mismatch_since = name.record.as_ref().is_some_and(differs).then_some(since);
+            if name.mismatch_since.is_none() {
+                name.first_update_at = None;
+            }
         }
     }
 
@@ -163,6 +170,7 @@ impl Names {
                 slot.updater.invalidate(record.clone());
                 // Caches keep the old record, however long it has been wrong already.
                 self.names[slot.name].mismatch_since = None;
+                self.names[slot.name].first_update_at = None;
             }
         }
     }
@@ -214,7 +222,10 @@ impl Names {
         let may_blame_a_name = result.as_ref().is_err_and(Failure::may_concern_a_name);
         let is_split = may_blame_a_name && self.split(&batch);
         for index in batch {
-            let updater = &mut self.slots[index].updater;
+            let Slot { name, updater, .. } = &mut self.slots[index];
+            if result.is_ok() {
+                self.names[*name].first_update_at.get_or_insert(now);
+            }
             if is_split {
                 updater.discard_attempt();
             } else {

@@ -34,7 +34,7 @@ use tenure::{Tenure, is_same_home};
 
 /// With a TTL of 60 s, visitors are back within 150 s even if two better standbys do not act.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(45);
-/// If the active node reports its own failure, or the name has no record.
+/// If the active node reports its own failure, or there is neither a record nor an active node.
 const SHORT_TAKEOVER_DELAY: Duration = Duration::from_secs(15);
 /// A connected node that has missed three announcements is no longer an ingress node.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(35);
@@ -162,8 +162,10 @@ impl Failover {
         let checks = self
             .monitor
             .start_round(&addresses, context.members, may_take_over, now);
-        let is_certain = context.peers.active().any(|peer| !is_working(peer, offer))
-            || record.is_some_and(Record::is_empty);
+        // The resolver may deny a new name for minutes after the active peer has published it.
+        let is_unpublished = record.is_some_and(Record::is_empty) && self.active_peer.is_none();
+        let is_certain =
+            is_unpublished || context.peers.active().any(|peer| !is_working(peer, offer));
         let delay = if is_certain {
             SHORT_TAKEOVER_DELAY
         } else {

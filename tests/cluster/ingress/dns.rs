@@ -19,8 +19,10 @@ use crate::process::{Daemon, output};
 
 /// The token that the provider accepts at first.
 pub const DNS_TOKEN: &str = "LabDnsToken0123456789abcdefg";
-/// TTL of all records, and of negative responses.
+/// TTL of all records.
 pub const TTL: Duration = Duration::from_secs(60);
+/// For how long deSEC lets resolvers cache that a record does not exist.
+pub const DESEC_NEGATIVE_TTL: Duration = Duration::from_secs(300);
 
 /// An update that the provider accepted.
 #[derive(Debug, Clone)]
@@ -42,11 +44,17 @@ pub struct Dns {
 impl Dns {
     /// Starts Knot on `server` with a root zone that holds every name, and Unbound on
     /// [`DNS_ROOTS`], which the lab's machines use as their resolver.
-    pub fn start(space: Arc<Namespaces>, server: IpAddr, directory: &Path) -> Dns {
+    pub fn start(
+        space: Arc<Namespaces>,
+        server: IpAddr,
+        directory: &Path,
+        negative_ttl: Duration,
+    ) -> Dns {
         let path = directory.display();
         let ttl = TTL.as_secs();
+        let negative_ttl = negative_ttl.as_secs();
         let zone = format!(
-            "$TTL {ttl}\n. SOA ns.test. admin.test. 1 3600 600 86400 {ttl}\n\
+            "$TTL {ttl}\n. {negative_ttl} SOA ns.test. admin.test. 1 3600 600 86400 {negative_ttl}\n\
              . NS ns.test.\nns.test. A {server}\n"
         );
         fs::write(directory.join("root.zone"), zone).expect("write the zone");

@@ -9,13 +9,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hepto_tests::{DNS_ROOTS, Lab, Namespaces, Node, ensure, shell};
 use nix::mount::{MsFlags, mount};
 use serde_json::json;
 
 use super::charts;
-use super::dns::Dns;
+use super::dns::{Dns, TTL};
 use super::https::{self, Identity, Request};
 use crate::apps::apply_manifest;
 use crate::apps::images::{Images, K3S};
@@ -61,6 +62,11 @@ impl Services {
     /// # Panics
     /// If an image, a chart or a program is missing.
     pub fn start(lab: &Lab) -> Services {
+        Services::start_with_negative_ttl(lab, TTL)
+    }
+
+    /// Like [`Services::start`]. A new name can take `negative_ttl` to resolve.
+    pub fn start_with_negative_ttl(lab: &Lab, negative_ttl: Duration) -> Services {
         Images::read_required(&IMAGES);
         let charts = charts::read();
         let directory = lab.directory.join("services");
@@ -70,7 +76,12 @@ impl Services {
             directory.join(name)
         };
         let space = Arc::new(connect(lab));
-        let dns = Arc::new(Dns::start(space.clone(), ADDRESSES[0], &directory));
+        let dns = Arc::new(Dns::start(
+            space.clone(),
+            ADDRESSES[0],
+            &directory,
+            negative_ttl,
+        ));
         for host in HOSTS {
             dns.set_addresses(host, &ADDRESSES);
         }

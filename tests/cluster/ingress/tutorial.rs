@@ -14,7 +14,7 @@ use self::page::{FIRST_WEBSITE, Page, REPOSITORY, TWO_HOMES};
 use self::reader::Reader;
 use self::shell::Shell;
 use self::wordpress::{URL, VOLUMES, backup_nodes, describe, exec, install, wait_for_home_page};
-use super::dns::DNS_TOKEN;
+use super::dns::{DESEC_NEGATIVE_TTL, DNS_TOKEN};
 use super::homes::Homes;
 use super::services::Services;
 use super::site::wait_for_opt_in;
@@ -36,8 +36,9 @@ const IMAGES: [(&str, &str); 4] = [
 ];
 const FROM_EXAMPLE: &str =
     "tagged as in examples/wordpress.yaml; create an archive with docker save";
-/// Covers the database's initialization, a DNS update and a certificate, on a busy machine.
-const SITE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Covers the database's initialization, a DNS update, the negative TTL and a certificate, on a busy
+/// machine.
+const SITE_TIMEOUT: Duration = Duration::from_secs(900);
 /// The prompts of `ingress enable`, with their replies.
 const TOKEN_PROMPT: (&str, &str) = ("(it is not shown): ", DNS_TOKEN);
 const CONFIRMATION: (&str, &str) = ("[y/N] ", "y");
@@ -145,7 +146,7 @@ impl Tutorial {
         Images::read_required(&IMAGES);
         Tutorial {
             first: Page::read(FIRST_WEBSITE),
-            services: Services::start(lab),
+            services: Services::start_with_negative_ttl(lab, DESEC_NEGATIVE_TTL),
             homes: Homes::new(lab),
             visitor: Visitor::new(lab),
             shell: Shell::new(lab),

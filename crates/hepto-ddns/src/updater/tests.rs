@@ -32,6 +32,10 @@ struct Simulation {
     source: Ipv4Addr,
     server: Server,
     has_resolver: bool,
+    /// For how long the resolver remembers that a family has no record.
+    negative_ttl: Duration,
+    /// When that expires for IPv4 and for IPv6.
+    negative_expiry: [Timestamp; 2],
     ingress: Vec<Usage>,
     /// Seconds between polls.
     step: u64,
@@ -62,6 +66,8 @@ impl Simulation {
             source: FIRST,
             server: Server::default(),
             has_resolver: true,
+            negative_ttl: Duration::ZERO,
+            negative_expiry: [Timestamp::EPOCH; 2],
             ingress: Vec::new(),
             step: 5,
             failure: None,
@@ -94,7 +100,7 @@ impl Simulation {
                     let result = self.apply(update);
                     self.name.updaters[index].on_update(update, result, now);
                 } else {
-                    let record = self.has_resolver.then(|| self.server.record.clone());
+                    let record = self.has_resolver.then(|| self.resolve());
                     self.name.updaters[index].on_lookup(record, now);
                 }
             }
@@ -106,6 +112,23 @@ impl Simulation {
             assert!(self.updates.windows(3).all(is_allowed), "deSEC's limit");
         }
         self.updates.len() - before
+    }
+
+    fn resolve(&mut self) -> Record {
+        let mut record = self.server.record.clone();
+        let is_missing = [record.ipv4.is_empty(), record.ipv6.is_empty()];
+        for (expiry, is_missing) in self.negative_expiry.iter_mut().zip(is_missing) {
+            if is_missing && self.now >= *expiry {
+                *expiry = self.now + self.negative_ttl;
+            }
+        }
+        if self.now < self.negative_expiry[0] {
+            record.ipv4.clear();
+        }
+        if self.now < self.negative_expiry[1] {
+            record.ipv6.clear();
+        }
+        record
     }
 
     fn apply(&mut self, update: Update) -> Result<Receipt, Failure> {

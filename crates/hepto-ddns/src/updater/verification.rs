@@ -13,6 +13,9 @@ use crate::response::Receipt;
 
 /// Time after an update during which resolvers may return the old record; the usual TTL is 60 s.
 const PROPAGATION_TIME: Duration = Duration::from_secs(90);
+/// Time after an update during which resolvers may still deny that a record exists. That depends on
+/// the zone's negative TTL (RFC 2308) instead of the record's. deSEC's is 300 s.
+pub const NEGATIVE_CACHE_TIME: Duration = Duration::from_secs(360);
 pub(super) const LOOKUP_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval between lookups until an update is visible, within `PROPAGATION_TIME`.
 const PROPAGATION_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,6 +63,19 @@ impl Updater {
         self.state
             .updated_at
             .map_or(Timestamp::EPOCH, |at| at + PROPAGATION_TIME)
+    }
+
+    /// Time for which resolvers may keep returning the current record after an update.
+    fn cache_time(&self) -> Duration {
+        let lacks_family = |record: &Record| {
+            (self.target.ipv4.is_some() && record.ipv4.is_empty())
+                || (self.target.ipv6.is_some() && record.ipv6.is_empty())
+        };
+        if self.record.as_ref().is_some_and(lacks_family) {
+            NEGATIVE_CACHE_TIME
+        } else {
+            PROPAGATION_TIME
+        }
     }
 
     /// Whether the provider took the source address, and did not name it.
@@ -170,7 +186,7 @@ impl Updater {
         }
         // The first repair gets time to take effect.
         let is_repairing = state.repair_interval.duration() <= super::REPAIR_BACKOFF.min
-            && self.record_at < state.repaired_at + PROPAGATION_TIME;
+            && self.record_at < state.repaired_at + self.cache_time();
         if self.has_drifted() && !is_repairing && now < state.next_repair_at() {
             return Some(if self.has_matched {
                 diagnostic!(W_DDNS_DRIFT::overwritten, name)

@@ -3,8 +3,9 @@
 use hepto_ddns::Provider;
 use hepto_diagnostic::Code;
 
+use super::dns::NEGATIVE_TTL;
 use super::network::Forward;
-use super::{World, simulate, simulate_with};
+use super::{World, seeds, simulate, simulate_with};
 use crate::FamilyState::{
     self, AnotherDeviceAnswers, Cgnat, ControllerDown, NoAddress, PortClosed, Reachable, Unchecked,
 };
@@ -106,4 +107,50 @@ fn record_that_points_elsewhere_is_reported_without_a_provider() {
         assert_eq!([world.codes(0), world.codes(1)], [[Code::W_INGRESS_DNS]; 2]);
         assert_eq!(world.zone.requests.len(), 0);
     });
+}
+
+/// Starts an ingress node and its checker. The names have no record, and the controller starts late.
+fn start_with_new_names(seed: u64, controller_delay: u64) -> World {
+    let mut world = World::new(Provider::Desec, "A b", seed);
+    world.start(0);
+    world.start(1);
+    world.internet.machines[0].has_controller = false;
+    world.run(controller_delay);
+    world.internet.machines[0].has_controller = true;
+    world
+}
+
+#[test]
+fn negative_ttl_causes_no_warning_for_a_new_name() {
+    for seed in seeds() {
+        // The update comes at any age of the resolver's cache.
+        let mut world = start_with_new_names(seed, seed % 12 * 55);
+        world.run_until(120, |world| world.active() == "A");
+        for second in 0..2 * NEGATIVE_TTL.as_secs() {
+            world.run(1);
+            let names = world.ingress(0).names(world.now);
+            let is_reported = world.codes(0).contains(&Code::W_INGRESS_DNS)
+                || names.iter().any(|name| name.points_elsewhere);
+            assert!(!is_reported, "seed {seed}, {second} s after the update");
+        }
+        let names = world.ingress(0).names(world.now);
+        assert!(names.iter().all(|name| name.points_here), "seed {seed}");
+    }
+}
+
+#[test]
+fn name_that_stays_empty_is_reported_despite_further_updates() {
+    for seed in seeds() {
+        let mut world = start_with_new_names(seed, 0);
+        world.zone.ignores = true;
+        world.run_until(120, |world| world.active() == "A");
+        // Without a peer to report its address, the node keeps sending probes.
+        world.stop(1);
+        world.run(NEGATIVE_TTL.as_secs() + 60);
+        for _ in 0..1200 {
+            world.run(1);
+            assert!(world.codes(0).contains(&Code::W_INGRESS_DNS), "seed {seed}");
+        }
+        assert!(world.zone.requests.len() > 2, "seed {seed}");
+    }
 }

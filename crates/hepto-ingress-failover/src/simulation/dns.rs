@@ -10,6 +10,8 @@ use hepto_ddns::{Failure, Ipv4, Provider, Receipt, Record, Update};
 
 /// deSEC accepts two requests per domain in this time, and does not count those that it throttles.
 const DESEC_WINDOW: Duration = Duration::from_secs(120);
+/// For how long deSEC lets resolvers cache that a name has no record.
+pub const NEGATIVE_TTL: Duration = Duration::from_secs(300);
 
 /// A request that reached the provider.
 #[derive(Debug)]
@@ -160,17 +162,26 @@ impl Zone {
 
 #[derive(Debug, Default)]
 pub struct Resolver {
-    /// The records and their expiry.
-    cache: Option<(Vec<Record>, Timestamp)>,
+    /// The record of each name, and its expiry.
+    cache: BTreeMap<String, (Record, Timestamp)>,
 }
 
 impl Resolver {
     /// Without a connection, it responds only until the cache expires.
     pub fn resolve(&mut self, zone: &Zone, is_online: bool, now: Timestamp) -> Option<Vec<Record>> {
-        self.cache.take_if(|(_, expiry)| now >= *expiry);
-        if self.cache.is_none() && is_online {
-            self.cache = Some((zone.records.clone(), now + zone.ttl));
+        self.cache.retain(|_, (_, expiry)| now < *expiry);
+        if is_online {
+            for (name, record) in zone.names.iter().zip(&zone.records) {
+                let ttl = if record.is_empty() {
+                    NEGATIVE_TTL
+                } else {
+                    zone.ttl
+                };
+                let entry = self.cache.entry(name.clone());
+                entry.or_insert_with(|| (record.clone(), now + ttl));
+            }
         }
-        self.cache.as_ref().map(|(records, _)| records.clone())
+        let cached = |name| Some(self.cache.get(name)?.0.clone());
+        zone.names.iter().map(cached).collect()
     }
 }

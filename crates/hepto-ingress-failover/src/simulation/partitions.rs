@@ -3,7 +3,7 @@
 use hepto_ddns::Provider;
 use hepto_diagnostic::Code;
 
-use super::{HOUR, MAX_OUTAGE, World, simulate, simulate_provider, simulate_with};
+use super::{HOUR, MAX_OUTAGE, World, seeds, simulate, simulate_provider, simulate_with};
 
 fn isolate_all(world: &mut World) {
     for one in 0..world.internet.homes.len() {
@@ -227,4 +227,26 @@ fn cluster_converges_after_random_failures() {
         world.assert_recovers(600);
         assert_eq!(world.active().len(), 1);
     });
+}
+
+#[test]
+fn cached_empty_record_does_not_shorten_the_takeover_delay() {
+    for seed in seeds() {
+        let mut world = World::new(Provider::Desec, "A B c", seed);
+        (0..3).for_each(|node| world.start(node));
+        world.internet.machines[1].has_controller = false;
+        world.run_until(60, |world| world.active() == "A");
+        world.internet.machines[1].has_controller = true;
+        // The rate limit permits an update again.
+        world.run(140);
+        isolate_all(&mut world);
+        world.run(20);
+        world.internet.cuts.clear();
+        world.run(30);
+        assert_eq!(world.moves(), "", "seed {seed}");
+
+        // B's resolver still denies that the name exists.
+        world.internet.homes[0].is_online = false;
+        world.run_until(90, |world| world.moves() == "B");
+    }
 }

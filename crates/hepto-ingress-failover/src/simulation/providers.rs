@@ -86,7 +86,7 @@ fn demanded_delay_applies_to_all_names_and_survives_a_restart() {
 fn transient_error_is_retried_unless_the_active_node_returns() {
     for returns in [false, true] {
         simulate("A B", |world| {
-            world.zone.failure = Some(Failure::Unexpected(502));
+            world.zone.failure = Some(Failure::unexpected(502, ""));
             world.internet.homes[0].is_online = false;
             world.run(100);
             assert!(!world.zone.requests.is_empty());

@@ -113,3 +113,33 @@ fn failing_resolver_ends_up_to_date_and_causes_no_update() {
     sim.has_resolver = true;
     assert_eq!((sim.run(70), sim.is_current()), (0, true));
 }
+
+/// Runs until a lookup confirms the addresses. Returns the number of updates.
+#[track_caller]
+fn run_without_problem_until_current(sim: &mut Simulation) -> usize {
+    let mut updates = 0;
+    for _ in 0..1200 / sim.step {
+        updates += sim.run(sim.step);
+        assert_eq!(sim.problem(), None, "{:?}", sim.name);
+        if updates > 0 && sim.is_current() {
+            return updates;
+        }
+    }
+    panic!("never up to date: {:?}", sim.name);
+}
+
+#[test]
+fn negative_ttl_causes_no_warning_for_a_new_or_repaired_record() {
+    let deletions: [fn(&mut Record); 2] = [
+        |record| *record = Record::default(),
+        |record| record.ipv6.clear(),
+    ];
+    for delete in deletions {
+        let mut sim = Simulation::new(Provider::Desec);
+        sim.negative_ttl = Duration::from_secs(300);
+        assert_eq!(run_without_problem_until_current(&mut sim), 1);
+        sim.run(3600);
+        delete(&mut sim.server.record);
+        assert_eq!(run_without_problem_until_current(&mut sim), 1);
+    }
+}
