@@ -118,3 +118,74 @@ fn revocation_rotated_key_and_join_token_of_a_release_still_apply() {
         }
     });
 }
+
+/// Moves the paths in a saved config into the lab, because `node adopt` writes the keys there.
+fn relocate_saved_config(file: &Path, lab: &Lab) {
+    let text = fs::read_to_string(file).expect("the saved config");
+    let (_, rest) = text
+        .split_once(r#"overlay_key_file = \""#)
+        .expect("a key file");
+    let (directory, _) = rest.split_once("/overlay.key").expect("its name");
+    let keys = lab.directory.join("grumpy/keys");
+    fs::write(file, text.replace(directory, &keys.to_string_lossy())).expect("the saved config");
+}
+
+#[test]
+fn storage_of_a_release_is_adopted_without_its_config_and_keys() {
+    isolated_for(minutes(3), || {
+        let mut adopted = 0;
+        for release in releases() {
+            let lab = new_lab();
+            let storage = lab.directory.join(release.file_name().expect("a name"));
+            fs::create_dir(&storage).expect("create the storage");
+            unpack_storage(&release, "grumpy", &storage);
+            let directory = storage.join("grumpy");
+            if directory.join("saved-config.json").exists() {
+                adopt(&lab, &release, &directory);
+                adopted += 1;
+            }
+        }
+        assert!(adopted > 0, "no release has a saved config");
+    });
+}
+
+fn adopt(lab: &Lab, release: &Path, directory: &Path) {
+    lab.serve_dns_roots();
+    let home = lab.home(1);
+    let _machine = hepto_tests::Machine::new(lab, "grumpy", home.clone());
+    let spec = NodeSpec {
+        cluster: "labo".to_owned(),
+        ..lab.spec(1, "grumpy")
+    };
+    let node = lab.node(&home, spec);
+    fs::remove_file(&node.config).expect("remove the config");
+    relocate_saved_config(&directory.join("saved-config.json"), lab);
+    let saved = read_json(directory, "saved-config.json");
+
+    let addresses = node
+        .spec
+        .uplink
+        .map(|address| format!("--address={address}"));
+    let gateways = node
+        .spec
+        .gateways
+        .map(|address| format!("--gateway={address}"));
+    let directory = directory.to_str().expect("UTF-8");
+    let mut arguments = vec!["node", "adopt", directory, "--yes", "--interface", LAN];
+    arguments.extend(addresses.iter().chain(&gateways).map(String::as_str));
+    node.run(&arguments).success();
+    let facts = read_json(release, "facts.json");
+    assert_eq!(node.overlay()[1].to_string(), facts["grumpy"]["v6"]);
+    node.run(&["stop"]).success();
+
+    let config = fs::read_to_string(&node.config).expect("the restored config");
+    let config: toml::Table = config.parse().expect("valid TOML");
+    for setting in ["overlay_key_file", "cluster_key_file"] {
+        let path = config["cluster"][setting].as_str().expect(setting);
+        let key = fs::read_to_string(path).expect("the restored key");
+        assert_eq!(key.trim(), saved["secrets"][setting], "{setting}");
+    }
+    // The next release's node has the same paths, and another identity.
+    fs::remove_dir_all(lab.directory.join("grumpy")).expect("remove the keys");
+    fs::remove_file(node.config.with_extension("toml.identity")).expect("remove the record");
+}

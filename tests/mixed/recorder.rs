@@ -1,12 +1,13 @@
-//! Records the volume fixtures of `HEPTO_RELEASED` in the directory `HEPTO_FIXTURES`.
+//! Records the fixtures of volumes and masters with `HEPTO_RELEASED`, in the directory `HEPTO_FIXTURES`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, thread};
 
-use hepto_tests::{NodeSpec, isolated_for, minutes};
+use hepto_tests::{NodeSpec, ensure, isolated_for, minutes, until, within};
 use serde_json::{Value, json};
 
+use crate::OPERATION_TIMEOUT;
 use crate::application::{BLOG, DATA, claim_path};
 use crate::cluster::Version;
 use crate::files::{ATTRIBUTE, CREATE_FILES, DESCRIBE_FILES, shell};
@@ -70,9 +71,10 @@ fn restore_and_failover() {
             .expect("shrink the datastore");
         cluster.master().run(&["snapshot", "now"]).success();
         create_application(&cluster);
+        cluster.run_with_retries("retention blog --days 45 --months 6");
         write_note(&cluster, "safety");
         record_operation(&cluster, "restore", "restore blog/data --path note --yes");
-        cluster.run_with_retries("backup blog");
+        cluster.run("backup blog --name before-failover");
 
         write_note(&cluster, "diverged");
         cluster.node_mut("venus").power_off();
@@ -89,6 +91,10 @@ fn restore_and_failover() {
         back_up_to_standby(&cluster);
         save_cluster(&cluster);
         let summaries = node_path(cluster.node("pluto"), "cluster-status.json");
+        until(minutes(6), "the stored inventory has the failover", || {
+            let stored = fs::read_to_string(&summaries).unwrap_or_default();
+            stored.contains(r#""primary":"pluto""#)
+        });
         cluster.stop();
         fs::copy(summaries, output("../stored/cluster-status.json")).expect("copy the summaries");
     });
@@ -115,14 +121,18 @@ fn create_application(cluster: &Cluster) {
     let directory = cluster.node("venus").volume_directory(&volume);
     fs::create_dir_all(&directory).expect("create the directory");
     fs::write(directory.join("note"), "regular").expect("write the note");
-    shell(&directory, CREATE_FILES);
-    let flags = rustix::fs::XattrFlags::CREATE;
-    rustix::fs::setxattr(directory.join("files/post"), ATTRIBUTE, b"kept", flags)
-        .expect("setxattr");
+    create_files(&directory);
     save("files.txt", shell(&directory, DESCRIBE_FILES));
     cluster.create_volume(DATA, &json!({}));
     cluster.wait_for_backups(DATA, &["mars", "pluto"]);
     cluster.run_with_retries("backup blog");
+}
+
+fn create_files(directory: &Path) {
+    shell(directory, CREATE_FILES);
+    let flags = rustix::fs::XattrFlags::CREATE;
+    rustix::fs::setxattr(directory.join("files/post"), ATTRIBUTE, b"kept", flags)
+        .expect("setxattr");
 }
 
 fn back_up_to_standby(cluster: &Cluster) {
@@ -147,6 +157,7 @@ fn save_cluster(cluster: &Cluster) {
     archive("pulled", &copies, ".");
     fs::copy(&cluster.key, output("operator.key")).expect("copy the key");
 
+    save("retention.json", cluster.run("retention blog"));
     save("history.json", cluster.run("history blog/data"));
     let paths = [
         NAMESPACE,
@@ -198,6 +209,53 @@ fn restore_into_a_recreated_claim() {
             "recreated",
             "restore blog/data --before-deletion --yes",
         );
+        cluster.stop();
+    });
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/released/README.md"]
+fn volume_image() {
+    isolated_for(minutes(5), || {
+        let mut cluster = Cluster::start_mixed([Version::Released; 3], |spec| {
+            // The image is as large as the disk.
+            shell(&spec.storage, "mount -o remount,size=1G .");
+            let cluster = "labo".into();
+            NodeSpec { cluster, ..spec }.with("node", "volume_image = true")
+        });
+        let volume = "/var/lib/rancher/k3s/storage/pvc-1";
+        let directory = cluster.master().host_path(volume).expect("the sandbox");
+        fs::create_dir(&directory).expect("create the volume");
+        create_files(&directory);
+        shell(&directory, "cp --reflink=always files/post files/clone");
+        shell(&directory, "touch -d 2040-01-01 files/clone");
+        save("image.txt", shell(&directory, DESCRIBE_FILES));
+        cluster.node_mut("mars").shut_down();
+        let members = "mars/cluster mars/node mars/rancher/storage";
+        archive("image", &cluster.master().spec.storage, members);
+        cluster.node_mut("venus").shut_down();
+        cluster.node_mut("pluto").shut_down();
+    });
+}
+
+#[test]
+#[ignore = "writes fixtures: see tests/released/README.md"]
+fn list_of_masters() {
+    isolated_for(minutes(10), || {
+        let cluster = start();
+        let run = |node: &str, command: &str| {
+            let arguments: Vec<&str> = command.split(' ').collect();
+            within(OPERATION_TIMEOUT, command, || {
+                let outcome = cluster.node(node).run(&arguments);
+                ensure(outcome.code == 0, outcome.stderr)
+            });
+        };
+        run("venus", "master accept --yes");
+        run("pluto", "master accept --yes");
+        run("mars", "master promote venus pluto --yes");
+        run("venus", "master demote mars pluto --yes");
+        let lists = node_path(cluster.node("venus"), "masters.json");
+        fs::copy(lists, output("../stored/masters.json")).expect("copy the lists");
         cluster.stop();
     });
 }

@@ -78,6 +78,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn file_of_a_release_is_preserved() {
+        let mut checked = 0;
+        for release in hepto_tests::releases() {
+            let storage = tempfile::tempdir().unwrap();
+            hepto_tests::unpack_storage(&release, "grumpy", storage.path());
+            let directory = storage.path().join("grumpy");
+            if let Some(saved) = SavedConfig::file(&directory).read().unwrap() {
+                let released = hepto_tests::read_json(&directory, "saved-config.json");
+                hepto_tests::assert_preserved(&released, &saved);
+                checked += 1;
+            }
+        }
+        assert!(checked > 0, "no release has a saved config");
+    }
+
+    #[test]
     fn follows_rotations_and_roles_but_not_a_lost_file() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("key");

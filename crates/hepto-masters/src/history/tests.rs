@@ -146,3 +146,31 @@ fn demotion_resets_consent() {
     trust.merge(&mut state, &[cluster.list(2, &[MARS], MARS)]);
     assert!(!state.has_consent);
 }
+
+/// The file is that of venus, after mars has promoted it and pluto, and it has demoted those two.
+#[test]
+fn lists_of_a_release_are_preserved_and_their_signatures_stay_valid() {
+    let [mars, venus, _, ceres] = Cluster::new().names;
+    let configured = std::slice::from_ref(&mars);
+    for release in hepto_tests::releases_with("stored/masters.json") {
+        let stored = MasterState::read(&release.join("stored")).unwrap();
+        let released = hepto_tests::read_json(&release, "stored/masters.json");
+        hepto_tests::assert_preserved(&released, &stored);
+        let effective = stored.effective(&venus, configured).unwrap();
+        assert!(effective.iter().eq([&venus]));
+
+        // A node that knows only the original master verifies the whole chain. List 0 stands
+        // for the config, and has no identities.
+        let original = &stored.lists[1].masters[0];
+        let trust = Trust {
+            cluster: "labo",
+            own: &ceres,
+            configured,
+            members: [(mars.clone(), original.identity.clone())].into(),
+            revoked: BTreeSet::new(),
+        };
+        let mut state = MasterState::default();
+        assert_eq!(trust.merge(&mut state, &stored.lists), Outcome::UpToDate);
+        assert_eq!(state.lists, stored.lists);
+    }
+}

@@ -20,5 +20,7 @@ pub const ATTRIBUTE: &str = "user.comment";
 pub fn shell(directory: &Path, script: &str) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-ec", script]).env("LC_ALL", "C");
+    // `cd` needs it below /proc/PID/root, where getcwd returns a path of another mount namespace.
+    shell.env("PWD", directory);
     stdout(shell.current_dir(directory)).expect("the script succeeds")
 }

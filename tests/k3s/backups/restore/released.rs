@@ -1,16 +1,22 @@
-//! A cluster continues from the repositories, node state and record of an earlier release.
+//! A cluster continues from the repositories, node state, record and volume image of an earlier
+//! release.
 
 use std::fs;
 use std::path::Path;
 
-use hepto_tests::{Node, isolated_for, minutes, read_json, releases_with, unpack_storage, within};
+use hepto_tests::{
+    Lab, Node, NodeSpec, isolated_for, minutes, read_json, releases_with, unpack, unpack_storage,
+    within,
+};
 use serde_json::{Value, json};
 
 use super::assert_files;
+use super::files::shell;
 use crate::backups::OPERATION_TIMEOUT;
 use crate::backups::application::DATA;
 use crate::backups::fixture::{Cluster, text};
-use crate::k3s_node::node_path;
+use crate::k3s_node::{node_path, with_k3s};
+use crate::{PROGRAM, start_ready};
 
 const BACKUP_NODES: [&str; 2] = ["mars", "venus"];
 
@@ -100,9 +106,28 @@ fn check_snapshots(cluster: &Cluster, fixture: &Path) {
     }
 }
 
+/// Older releases have neither a retention nor named backups.
+fn check_retention(cluster: &Cluster, fixture: &Path) {
+    if !fixture.join("retention.json").exists() {
+        return;
+    }
+    let released = read_json(fixture, "retention.json");
+    let current = cluster.run("retention blog");
+    for key in ["days", "months"] {
+        assert_eq!(current[key], released[key], "{key}");
+    }
+    // The other copy is on a former backup node.
+    assert_eq!(current["named_backups"]["before-failover"][0], "mars");
+    cluster.run(&format!(
+        "restore {DATA} --snapshot before-failover --into named"
+    ));
+    let files = fs::read_to_string(fixture.join("files.txt")).expect("the list of files");
+    assert_files(&cluster.directory("blog/named"), &files);
+}
+
 #[test]
 fn backups_of_a_release_are_restored_and_continued() {
-    isolated_for(minutes(7), || {
+    isolated_for(minutes(10), || {
         let mut cluster = Cluster::start();
         for release in releases_with("volumes") {
             let fixture = release.join("volumes");
@@ -113,10 +138,42 @@ fn backups_of_a_release_are_restored_and_continued() {
             assert_eq!(volume["primary"], "pluto");
             assert_eq!(volume["diverged"], json!(["venus"]));
             check_snapshots(&cluster, &fixture);
+            check_retention(&cluster, &fixture);
             for node in BACKUP_NODES {
                 assert_eq!(cluster.copy_repository(DATA, node).check(), Ok(()));
             }
         }
         cluster.stop();
+    });
+}
+
+#[test]
+fn volume_image_of_a_release_keeps_its_files_and_reflinks() {
+    const ARCHIVE: &str = "volumes/image.tar.gz";
+    isolated_for(minutes(3), || {
+        for (number, release) in (1..).zip(releases_with(ARCHIVE)) {
+            let lab = Lab::new(PROGRAM);
+            let spec = NodeSpec {
+                cluster: "labo".to_owned(),
+                ..lab.spec(number, "mars").with_master("mars")
+            };
+            let spec = with_k3s(spec).with("node", "volume_image = true");
+            let mut node = lab.node(&lab.home(number), spec);
+            unpack(&release.join(ARCHIVE), &node.spec.storage);
+            let files = fs::read_to_string(release.join("volumes/image.txt")).unwrap();
+            // The first start also grows the image to the size of this disk.
+            for clone in ["first", "second"] {
+                start_ready(&mut node);
+                let volume = node
+                    .host_path("/var/lib/rancher/k3s/storage/pvc-1")
+                    .unwrap();
+                assert_files(&volume, &files);
+                shell(&volume, &format!("cp --reflink=always files/clone {clone}"));
+                assert_eq!(node.problems_about("volumes.img"), Ok(Vec::new()));
+                node.shut_down();
+            }
+            // The next release's node has the same config file, and another identity.
+            fs::remove_file(node.config.with_extension("toml.identity")).unwrap();
+        }
     });
 }

@@ -1,8 +1,9 @@
-//! The node state, the records and the object exports of earlier releases (`tests/released`) are
-//! read without loss.
+//! The node state, records, retention, labels and object exports of earlier releases
+//! (`tests/released`) are read without loss.
 
 use std::collections::BTreeMap;
 
+use hepto_restic::Store;
 use hepto_tests::{assert_preserved, files_under, read_json, releases_with, unpack_storage};
 use hepto_volume::core::view::parse_record;
 use hepto_volume::keys::Keys;
@@ -103,6 +104,43 @@ fn object_exports_are_decrypted_and_complete() {
             assert_eq!(objects["login"]["data"], json!({ "password": "a2VwdA==" }));
             assert_eq!(objects["data"]["kind"], "PersistentVolumeClaim");
             assert_eq!(export.claims.keys().collect::<Vec<_>>(), ["data"]);
+        }
+    }
+}
+
+/// A retention that cannot be read counts as the longest, and such a label is ignored.
+#[test]
+fn retention_and_labels_of_repositories_are_preserved() {
+    let keys = Keys::new(CLUSTER_KEY.to_owned().into());
+    for release in releases_with("volumes/retention.json") {
+        let fixture = release.join("volumes");
+        let storage = tempfile::tempdir().unwrap();
+        unpack_storage(&fixture, "mars", storage.path());
+        let backups = storage.path().join("mars/backups");
+        let store = Store::new(&backups, u64::MAX);
+        let [volume] = &store.volumes().unwrap()[..] else {
+            panic!("{backups:?} does not have one repository");
+        };
+        let metadata = backups.join(volume).join("hepto");
+
+        let retention = store.retention(volume).unwrap();
+        assert_preserved(&read_json(&metadata, "retention.json"), &retention);
+        assert_eq!([retention.days, retention.months], [45, 6]);
+        assert!(keys.verify_retention("blog", &retention));
+
+        let labels = store.labels(volume).unwrap();
+        assert_eq!(labels.len(), files_under(&metadata.join("labels")).len());
+        let names = labels.values().filter_map(|label| label.name.as_deref());
+        assert_eq!(names.collect::<Vec<_>>(), ["before-failover"]);
+        let history = read_json(&fixture, "history.json");
+        let entries = history.as_array().unwrap().iter();
+        for entry in entries.filter(|entry| entry["node"] == "mars") {
+            let prefix = entry["snapshot"].as_str().unwrap();
+            let mut labels = labels.iter();
+            let found = labels.find(|(id, _)| id.to_hex().starts_with(prefix));
+            assert_eq!(entry["requested"], found.is_some(), "{entry}");
+            let name = found.and_then(|(_, label)| label.name.as_deref());
+            assert_eq!(entry["name"].as_str(), name, "{entry}");
         }
     }
 }
