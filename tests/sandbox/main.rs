@@ -13,5 +13,6 @@ mod host;
 mod isolation;
 mod limits;
 mod mount_table;
+mod portability;
 mod shutdown;
 mod volumes;

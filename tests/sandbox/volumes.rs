@@ -14,8 +14,8 @@ use hepto_sandbox::{Error, Sandbox};
 use crate::host::{Node, helper_process, mount_disk, on_host, run, shell, wait_until};
 
 const MIB: u64 = 1 << 20;
-const STORAGE: &str = "/srv/grumpy/rancher/storage";
-const IMAGE: &str = "/srv/grumpy/rancher/storage/volumes.img";
+pub const STORAGE: &str = "/srv/grumpy/rancher/storage";
+pub const IMAGE: &str = "/srv/grumpy/rancher/storage/volumes.img";
 const BULK: &str = "/mnt/large/acides.grumpy";
 
 const WRITE: &str = "for volume in pvc-1 pvc-2 bulk/pvc-3; do mkdir -p $volume; \
@@ -41,7 +41,7 @@ fn node_on(file_system: &str) -> Result<Node> {
     Node::new("grumpy")
 }
 
-async fn start(node: &mut Node, layout: &str) -> Result<Sandbox> {
+pub async fn start(node: &mut Node, layout: &str) -> Result<Sandbox> {
     let settings = settings(layout);
     node.settings.limits.disk = settings.limit;
     node.settings.volumes = disk::prepare(&settings, &Progress::default())?;
@@ -49,14 +49,14 @@ async fn start(node: &mut Node, layout: &str) -> Result<Sandbox> {
 }
 
 /// Writes the volumes, stops the node, and returns their checksums.
-async fn populate(node: &mut Node, layout: &str) -> Result<String> {
+pub async fn populate(node: &mut Node, layout: &str) -> Result<String> {
     let sandbox = start(node, layout).await?;
     let sum = in_volumes(node, &format!("{WRITE}; {SUM}"))?;
     node.stop(sandbox).await?;
     Ok(sum)
 }
 
-async fn verify(node: &mut Node, layout: &str, sum: &str) -> Result<()> {
+pub async fn verify(node: &mut Node, layout: &str, sum: &str) -> Result<()> {
     let sandbox = start(node, layout).await?;
     assert_eq!(node.settings.volumes.problems, [], "{layout}");
     assert_eq!(in_volumes(node, SUM)?, sum, "{layout}");
@@ -68,7 +68,7 @@ async fn verify(node: &mut Node, layout: &str, sum: &str) -> Result<()> {
     node.stop(sandbox).await
 }
 
-fn in_volumes(node: &Node, script: &str) -> Result<String> {
+pub fn in_volumes(node: &Node, script: &str) -> Result<String> {
     node.shell(&format!(
         "set -e; mkdir -p {VOLUMES}; cd {VOLUMES}; {script}"
     ))
@@ -79,7 +79,7 @@ fn problem_codes(node: &Node) -> Vec<Code> {
     problems.map(|problem| problem.code()).collect()
 }
 
-fn refusal(layout: &str) -> Result<Error> {
+pub fn refusal(layout: &str) -> Result<Error> {
     let result = disk::prepare(&settings(layout), &Progress::default());
     result.err().context("the preparation succeeded")
 }

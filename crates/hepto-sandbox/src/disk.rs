@@ -13,6 +13,7 @@
 mod ballast;
 mod bulk;
 mod copy;
+mod features;
 mod image;
 mod loop_device;
 mod mirror;
@@ -39,7 +40,7 @@ pub use bulk::{
 };
 pub use copy::Progress;
 use copy::{Copier, size};
-pub(super) use image::open_locked;
+pub(super) use image::{mount_error, open_locked};
 pub use mirror::{Mirror, copy_missing, disk_usage};
 pub use private_mount::in_private_namespace;
 pub use quota::{DiskStatus, DiskUsage, enforce_limit, path_via_init};

@@ -128,6 +128,15 @@ pub enum Error {
         /// The output of e2fsck.
         why: String,
     },
+    /// The pods' file system has features that this machine does not support.
+    DiskFeatures {
+        /// Path of the image.
+        path: PathBuf,
+        /// What is too old: `Linux` or `e2fsprogs`.
+        component: String,
+        /// The names of the features.
+        features: String,
+    },
     /// Pods already use more than the limit allows.
     DiskSmall {
         /// Current usage in bytes.
@@ -243,6 +252,16 @@ impl Error {
             Error::DiskDamaged { path, why } => {
                 diagnostic!(E_LIMITS_DISK_DAMAGED, path = path.display(), error = why)
             }
+            Error::DiskFeatures {
+                path,
+                component,
+                features,
+            } => diagnostic!(
+                E_LIMITS_DISK_FEATURES,
+                path = path.display(),
+                component,
+                features
+            ),
             Error::DiskSmall { used, room } => diagnostic!(
                 E_LIMITS_DISK_SMALL,
                 used = mib(*used),

@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 pub struct VolumeError {
     path: PathBuf,
     cause: Cause,
+    /// The features that make an image unusable. This is no variant of `Cause`, because an earlier
+    /// release must be able to read the record after a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unsupported_features: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +43,7 @@ impl Cause {
         VolumeError {
             path: path.into(),
             cause: self,
+            unsupported_features: None,
         }
     }
 }
@@ -51,9 +56,17 @@ pub fn io_error(path: &Path) -> impl Fn(io::Error) -> VolumeError + Copy {
 impl_error!(VolumeError);
 
 impl VolumeError {
+    pub(crate) fn with_unsupported_features(mut self, features: Option<&str>) -> VolumeError {
+        self.unsupported_features = features.map(str::to_owned);
+        self
+    }
+
     /// Returns the code, message and suggested fix.
     pub fn diagnostic(&self) -> Diagnostic {
         let path = self.path.display();
+        if let Some(features) = &self.unsupported_features {
+            return diagnostic!(E_VOLUME_STORAGE::image_features, path, features);
+        }
         match &self.cause {
             Cause::BulkAbsent => diagnostic!(W_BULK_STORAGE::absent, path),
             Cause::BulkOnSameDisk => diagnostic!(W_BULK_STORAGE::same_disk, path),

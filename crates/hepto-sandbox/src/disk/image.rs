@@ -10,6 +10,7 @@ use std::process::{Command, Output};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, syncfs};
 use rustix::mount::{MountFlags, mount};
 
+use super::features::{self, UnsupportedFeatures};
 use super::loop_device;
 use super::private_mount::{Mounted, in_private_namespace};
 use crate::Error;
@@ -24,6 +25,10 @@ pub const GROUP: u32 = 2_147_483_647;
 /// The size of an inode, in bytes. The host's `mke2fs.conf` may select 128, which has no room for
 /// nanoseconds or for dates after 2038.
 pub const INODE_SIZE: u64 = 256;
+/// Linux 4.18 and e2fsprogs 1.43 support these, so the image can move to any supported system.
+/// `none` discards the defaults of the host's `mke2fs.conf`.
+const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,\
+    flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
 
 /// Creates and locks a sparse file for a loop device.
 pub fn create_sparse(path: &Path, size: u64) -> io::Result<OwnedFd> {
@@ -49,7 +54,7 @@ pub fn create(path: &Path, size: u64) -> Result<(), Error> {
     let mkfs = Command::new("mkfs.ext4")
         .args(arguments)
         .arg(format!("{reserve_percent:.2}"))
-        .args(["-I", &INODE_SIZE.to_string()])
+        .args(["-I", &INODE_SIZE.to_string(), "-O", FEATURES])
         .arg(path)
         .stdin(file)
         .output();
@@ -103,6 +108,7 @@ fn fsck(path: &Path, file: &File, options: &[&str]) -> Result<(), Error> {
     let lock = file.try_clone();
     let lock = lock.map_err(|error| Error::disk("check", path, error))?;
     let mut check = Command::new("e2fsck");
+    check.env("LC_ALL", "C");
     let checked = check.args(options).arg(path).stdin(lock).output();
     let checked = match checked {
         // The kernel makes the same repairs when it mounts, except for damage from a faulty disk.
@@ -110,14 +116,22 @@ fn fsck(path: &Path, file: &File, options: &[&str]) -> Result<(), Error> {
         Err(error) => return Err(Error::disk("check", path, error)),
         Ok(checked) => checked,
     };
-    match checked.status.code() {
-        // Clean or repaired (e2fsck(8)).
-        Some(0 | 1) => Ok(()),
-        _ => Err(Error::DiskDamaged {
-            path: path.into(),
-            why: output_summary(&checked),
-        }),
+    // Clean or repaired (e2fsck(8)).
+    if matches!(checked.status.code(), Some(0 | 1)) {
+        return Ok(());
     }
+    // The exit code is the same for damage and for an unknown feature.
+    if let Some(features) = features::refused_by_e2fsck(&String::from_utf8_lossy(&checked.stderr)) {
+        return Err(Error::DiskFeatures {
+            path: path.into(),
+            component: "e2fsprogs".into(),
+            features,
+        });
+    }
+    Err(Error::DiskDamaged {
+        path: path.into(),
+        why: output_summary(&checked),
+    })
 }
 
 /// Returns what a failed program printed, on one line.
@@ -151,13 +165,21 @@ pub fn mount_at(file: &OwnedFd, target: &Path) -> io::Result<()> {
 pub fn mount_device(device: &Path, target: &Path) -> io::Result<()> {
     // `discard` returns the space of deleted files to the host's disk immediately.
     let options = std::ffi::CString::new(format!("discard,resuid={GROUP},resgid={GROUP}"))?;
-    Ok(mount(
-        device,
-        target,
-        "ext4",
-        MountFlags::empty(),
-        Some(options.as_c_str()),
-    )?)
+    let options = Some(options.as_c_str());
+    mount(device, target, "ext4", MountFlags::empty(), options)
+        .map_err(|error| features::explain_mount_error(device, error))
+}
+
+/// Converts an error of [`mount_at`].
+pub fn mount_error(path: &Path, error: &io::Error) -> Error {
+    match UnsupportedFeatures::of(error) {
+        Some(features) => Error::DiskFeatures {
+            path: path.into(),
+            component: "Linux".into(),
+            features: features.into(),
+        },
+        None => Error::disk("mount", path, error),
+    }
 }
 
 /// Mounts an image in a private mount namespace, runs `work` on it, then syncs and unmounts it.
@@ -169,7 +191,7 @@ pub fn with_mounted<T: Send>(
     dir: &Path,
     work: impl FnOnce(&Path) -> Result<T, Error> + Send,
 ) -> Result<T, Error> {
-    let failed = |error: io::Error| Error::disk("mount", path, error);
+    let failed = |error: io::Error| mount_error(path, &error);
     let file = open_locked(path)?;
     fs::create_dir_all(dir).map_err(|error| Error::disk("mount", path, error))?;
     let mounted = || {

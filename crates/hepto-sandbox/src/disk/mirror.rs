@@ -54,7 +54,8 @@ impl Image {
                 atomic_file::commit(&new, &self.path(to))
             }
             Image::Volumes if self.is_in(to) => Ok(()),
-            Image::Volumes => volume_image::create(&volumes_dir(to)).map_err(io::Error::other),
+            Image::Volumes => volume_image::create_for_copy(&volumes_dir(to), &self.path(from))
+                .map_err(io::Error::other),
         }
     }
 

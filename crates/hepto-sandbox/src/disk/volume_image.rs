@@ -14,6 +14,7 @@ use rustix::fs::{Mode, OFlags, ioctl_ficlone, open, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount};
 
+use super::features::{self, UnsupportedFeatures};
 use super::private_mount::{Mounted, in_private_namespace};
 use super::{ballast, image, loop_device};
 use crate::volume_error::{Cause, VolumeError, io_error};
@@ -42,6 +43,16 @@ const MAX_SIZE_BYTES: u64 = (16 << 40) - GIB;
 /// the kubelet's eviction threshold.
 const HOST_RESERVE_PERCENT: u64 = 4;
 const MAX_HOST_RESERVE_BYTES: u64 = GIB;
+
+/// Options of `mkfs.xfs` for the features that Linux 4.18 lacks, so that the image can move to any
+/// supported system. XFS cannot remove a feature later. Each comes before those that it requires.
+const DISABLED_FEATURES: [[&str; 2]; 5] = [
+    ["-m", "metadir=0"],
+    ["-n", "parent=0"],
+    ["-i", "exchange=0"],
+    ["-i", "nrext64=0"],
+    ["-m", "inobtcount=0"],
+];
 
 /// Returns the path of the image in a directory for volumes.
 pub fn path(dir: &Path) -> PathBuf {
@@ -95,16 +106,21 @@ pub fn check_reflink_support(dir: &Path) -> Result<(), VolumeError> {
 /// Creates an empty image. It gets its name only once it has been mounted successfully. The caller
 /// must be in a private mount namespace.
 pub fn create(dir: &Path) -> Result<(), VolumeError> {
+    create_with(dir, false)
+}
+
+/// Like [`create`], for a copy of the image `original`, whose timestamps may be after 2038.
+pub fn create_for_copy(dir: &Path, original: &Path) -> Result<(), VolumeError> {
+    let bigtime = features::has_bigtime(original).map_err(io_error(original))?;
+    create_with(dir, bigtime)
+}
+
+fn create_with(dir: &Path, bigtime: bool) -> Result<(), VolumeError> {
     let new = related(dir, "new");
     let create = || {
         atomic_file::remove(&new)?;
         let file = image::create_sparse(&new, full_size(dir)?)?;
-        let mut mkfs = Command::new("mkfs.xfs");
-        // With sectors of 4 KiB, the image can move to any disk. The default log takes up to 2 GiB.
-        mkfs.args(["-q", "-s", "size=4096", "-l", "size=64m"]);
-        // A write during a backup reserves only its own blocks, which limits fragmentation.
-        mkfs.args(["-m", "reflink=1,rmapbt=0", "-d", "cowextsize=1"]);
-        run(mkfs.arg(&new))?;
+        format(&new, bigtime)?;
         let mounted = mount_beside(&file, dir)?;
         add_overhead(mounted.root(), occupied_bytes(mounted.root())?)?;
         drop(mounted);
@@ -114,6 +130,22 @@ pub fn create(dir: &Path) -> Result<(), VolumeError> {
         let _ = fs::remove_file(&new);
         Cause::ImageUnsupported(error.to_string()).at(&path(dir))
     })
+}
+
+fn format(image: &Path, bigtime: bool) -> io::Result<()> {
+    let mkfs = |options: &[&str]| run(Command::new("mkfs.xfs").args(options).arg(image));
+    // With sectors of 4 KiB, the image can move to any disk. The default log takes up to 2 GiB.
+    let mut options = vec!["-q", "-s", "size=4096", "-l", "size=64m"];
+    // A write during a backup reserves only its own blocks, which limits fragmentation.
+    options.extend(["-m", "reflink=1,rmapbt=0", "-d", "cowextsize=1"]);
+    let timestamps = ["-m", if bigtime { "bigtime=1" } else { "bigtime=0" }];
+    for feature in DISABLED_FEATURES.into_iter().chain([timestamps]) {
+        // A version that is older than a feature rejects its option. -N writes nothing.
+        if mkfs(&[&options[..], &feature, &["-N"]].concat()).is_ok() {
+            options.extend(feature);
+        }
+    }
+    mkfs(&options)
 }
 
 /// The size with which the image can use all of the host's disk.
@@ -145,7 +177,9 @@ pub fn mount_privately(dir: &Path) -> Result<Mounted, VolumeError> {
         Some(Errno::INVAL | Errno::UCLEAN | Errno::BADMSG) => {
             Cause::ImageDamaged(error.to_string()).at(&path)
         }
-        _ => Cause::ImageUnusable(error.to_string()).at(&path),
+        _ => Cause::ImageUnusable(error.to_string())
+            .at(&path)
+            .with_unsupported_features(UnsupportedFeatures::of(&error)),
     })
 }
 
@@ -166,7 +200,8 @@ pub fn mount_at(file: &OwnedFd, target: &Path) -> io::Result<()> {
 pub fn mount_device(device: &Path, target: &Path) -> io::Result<()> {
     // `discard` returns freed blocks to the host. `nouuid` allows a copy to be mounted too.
     let options = c"discard,nouuid";
-    Ok(mount(device, target, "xfs", MountFlags::NOATIME, options)?)
+    mount(device, target, "xfs", MountFlags::NOATIME, options)
+        .map_err(|error| features::explain_mount_error(device, error))
 }
 
 /// Writes the note, and grows the image if the host's disk has grown.

@@ -89,7 +89,7 @@ fn apply_step(step: &Step, source: Option<OwnedFd>) -> Result<(), Error> {
         }
         Step::Disk { image } => {
             let file = source.map_or_else(|| disk::open_locked(image), Ok)?;
-            disk::mount_inside(&file, bind_dir).map_err(|error| Error::disk("mount", image, error))
+            disk::mount_inside(&file, bind_dir).map_err(|error| disk::mount_error(image, &error))
         }
         Step::VolumeImage(mount) => {
             let file = source.map_or_else(|| disk::open_locked(&mount.image), Ok)?;
