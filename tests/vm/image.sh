@@ -18,6 +18,7 @@ case $name in
         kernel_package=linux-image-amd64
         ;;
     bullseye) ;;
+    trixie) packages="$packages e2fsprogs" ;;
     arm)
         packages="$packages wireguard-go busybox-static"
         release=bookworm architecture=arm64 kernel_package=linux-image-arm64
@@ -27,7 +28,7 @@ case $name in
         packages="$packages wireguard-go busybox-static e2fsprogs"
         release=trixie architecture=arm64 kernel_package=linux-image-arm64-16k
         ;;
-    *) echo "vm: there is no VM named $name: bookworm, bullseye, arm or pi5" >&2; exit 2 ;;
+    *) echo "vm: there is no VM named $name: bookworm, bullseye, trixie, arm or pi5" >&2; exit 2 ;;
 esac
 
 stamp=$(cat "$0" tests/vm/guest/hepto-vm.service | sha256sum | cut -d' ' -f1)

@@ -4,7 +4,12 @@
 set -eu -o pipefail
 cd "$(dirname "$0")/../.."
 
-vms=${VM:-bookworm bullseye noipv6 hybrid arm pi5}
+vms=${VM:-bookworm bullseye noipv6 hybrid moved arm pi5}
+# moved gets the data disk that trixie has written.
+if [[ " $vms " == *" moved "* ]]; then
+    vms=${vms/trixie/}
+    vms=${vms/moved/trixie moved}
+fi
 place=target/vm
 
 say() { echo "vm: $*" >&2; }
@@ -17,6 +22,7 @@ install_tools() {
     local tools=(qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap mke2fs:e2fsprogs cpio:cpio depmod:kmod
         busybox:busybox-static strip:binutils jq:jq xz:xz-utils)
     [[ ! " $vms " =~ \ (arm|pi5)\  ]] || tools+=(qemu-system-aarch64:qemu-system-arm qemu-aarch64-static:qemu-user-static arch-test:arch-test)
+    [ -z "${HEPTO_VM_NATIVE:-}" ] || tools+=(patchelf:patchelf)
     for pair in "${tools[@]}"; do
         command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
     done
@@ -29,21 +35,48 @@ install_tools() {
     DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null
 }
 
+is_native() { [ -n "${HEPTO_VM_NATIVE:-}" ] && [ "$1" = "$(uname -m)" ]; }
+
+needs_test_programs() {
+    local name
+    for name in $selected; do
+        ! grep -qE 'run_tests|folder/tests' "tests/vm/tests/$name.sh" || return 0
+    done
+    return 1
+}
+
 # The program, the stand-in for k3s and the test programs, static: they run whatever C library a VM has. No more of the test
 # programs than the tests in a VM run: each takes half a minute to link.
 build_programs() (
     target=$1-unknown-linux-musl
     say "building the programs for $1"
-    . scripts/cross.sh
-    # With a test among them, so that dependencies have the features that the next line wants, and are built once.
-    cargo build --workspace --bins --test e2e --locked --target "$target"
+    options=()
+    if ! is_native "$1"; then
+        . scripts/cross.sh
+        options=(--target "$target")
+    fi
+    # --examples enables the features of the dev-dependencies, so that the tests reuse this build.
+    cargo build --workspace --bin hepto-node --bin k3s-stand-in --examples --locked "${options[@]}"
+    : >"$place/built.json"
+    needs_test_programs || exit 0
     cargo test --no-run --workspace --test cluster --test e2e --test k3s --test lab --test network --test sandbox --test tunnel --locked \
-        --target "$target" --message-format=json-render-diagnostics >"$place/built.json"
+        "${options[@]}" --message-format=json-render-diagnostics >"$place/built.json"
 )
+
+# Makes native programs use a copy of the host's libraries, because the guest's C library may be older.
+bundle_libraries() {
+    local share=$1 program
+    mkdir "$share/lib"
+    find "$share/programs" -type f | while read -r program; do
+        ldd "$program" | grep -o '/[^ ]*' | xargs cp --dereference --target-directory="$share/lib"
+        patchelf --set-interpreter /share/lib/ld-linux-x86-64.so.2 --force-rpath --set-rpath /share/lib "$program"
+    done
+}
 
 gather() {
     local share=$place/share built=target/$1-unknown-linux-musl/debug program name strip=strip
     [ "$1" = "$(uname -m)" ] || strip=$1-linux-gnu-strip
+    ! is_native "$1" || built=target/debug
     rm -rf "$share"
     mkdir -p "$share/programs/tests" "$share/tests"
     cp -r tests/vm/guest "$share/"
@@ -58,15 +91,16 @@ gather() {
     done
     jq -r 'select(.profile.test and .executable) | [.target.name, .executable] | @tsv' "$place/built.json" |
         while read -r name program; do $strip -o "$share/programs/tests/$name" "$program"; done
+    ! is_native "$1" || bundle_libraries "$share"
     [ ! -d $place/k3s ] || cp -r $place/k3s "$share/"
     # The package of this very program.
-    if [[ -z ${TEST:-} || " $TEST " == *" deb "* ]]; then
+    if grep -qx deb <<<"$selected"; then
         ARCH=$1 PROGRAM=$share/programs/hepto-node ONLY=deb OUT=$share/packages scripts/dist.sh >/dev/null
     fi
 }
 
 # noipv6 is started without IPv6, and hybrid with the control groups of older distributions.
-image_of() { case $1 in noipv6) echo bookworm ;; hybrid) echo bullseye ;; *) echo "$1" ;; esac; }
+image_of() { case $1 in noipv6) echo bookworm ;; hybrid | moved) echo bullseye ;; *) echo "$1" ;; esac; }
 
 # The tests for one VM, those that may take longest last, so that they keep no other from being seen; a test without a line
 # `# on:` is for bookworm and bullseye.
@@ -107,6 +141,10 @@ boot() {
     fi
     rm -f "$place/share.disk" "$place/card"
     truncate -s 64M "$place/card"
+    if [ "$vm" = trixie ]; then
+        rm -f "$place/data.disk"
+        truncate -s 8G "$place/data.disk"
+    fi
     truncate -s 3G "$place/share.disk"
     mke2fs -q -t ext4 -O ^has_journal -d "$place/share" "$place/share.disk"
     cp --sparse=always "$place/$(image_of "$vm")/disk" "$place/$vm.disk"
@@ -139,6 +177,8 @@ start() {
     esac
     # That machine has one serial line of its own.
     [ "$(machine_of "$vm")" != aarch64 ] || console=ttyAMA0 second="-device pci-serial,chardev=told"
+    local data_disk=()
+    [[ $vm != trixie && $vm != moved ]] || data_disk=(-drive "file=$place/data.disk,if=virtio,format=raw,cache=unsafe")
     local beside=()
     ! has_peer || beside=(unshare --mount --net --pid --fork --kill-child --mount-proc tests/vm/peer.sh)
     # Two network cards on one cable.
@@ -149,7 +189,7 @@ start() {
         -kernel "$image/vmlinuz" -initrd "$image/initrd" \
         -append "console=$console panic=-1 quiet net.ifnames=0 systemd.show_status=0 $append" \
         -drive "file=$place/$vm.disk,if=virtio,format=raw,cache=unsafe" \
-        -drive "file=$place/share.disk,if=virtio,format=raw,readonly=on" \
+        -drive "file=$place/share.disk,if=virtio,format=raw,readonly=on" "${data_disk[@]}" \
         -netdev hubport,id=cable0,hubid=0 -device virtio-net-pci,netdev=cable0,mac=52:54:00:00:00:01 \
         -netdev hubport,id=cable1,hubid=0 -device virtio-net-pci,netdev=cable1,mac=52:54:00:00:00:02 \
         -chardev "file,id=console,path=$place/$vm.console,append=on" -serial chardev:console \
@@ -170,7 +210,7 @@ report() {
     grep -q '^end' "$told.clean" || { say "$vm ended early; its console:"; tail -n 40 "$place/$vm.console" >&2; failed=1; }
 }
 
-row() { printf '%-9s  %-24s  %-7s  %-16s  %-11s  %7s\n' "$@" >>"$place/table"; }
+row() { printf '%-9s  %-26s  %-7s  %-16s  %-11s  %7s\n' "$@" >>"$place/table"; }
 
 [ "$(id -u)" = 0 ] || fail "make vm needs root: it builds disk images of Debian; try: sudo -E make vm"
 [ "$(uname -m)" = x86_64 ] || fail "it builds its VMs on an amd64 machine alone"
@@ -180,6 +220,9 @@ selected=$(for vm in $vms; do tests_of "$vm"; done)
 for name in ${TEST:-}; do
     grep -qxF "$name" <<<"$selected" || fail "the test $name runs on none of: $vms"
 done
+if [ -n "${HEPTO_VM_NATIVE:-}" ] && grep -qx deb <<<"$selected"; then
+    fail "the test deb needs a static binary; unset HEPTO_VM_NATIVE, or set EXCLUDE=deb"
+fi
 rm -rf $place/k3s
 if grep -qx k3s <<<"$selected"; then
     mkdir $place/k3s
