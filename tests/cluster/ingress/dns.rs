@@ -1,10 +1,11 @@
 //! The lab's DNS: Knot as the authoritative server, a dyndns2 front end for it, and Unbound as the
 //! caching resolver.
 
+use std::env;
 use std::fmt::Write as _;
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -81,7 +82,8 @@ impl Dns {
              stub-zone:\n  name: .\n  stub-addr: {server}\n"
         );
         let file = directory.join("unbound.conf");
-        let unbound = Daemon::start(&space, Command::new("unbound").arg("-dc"), &file, &config);
+        let mut command = Command::new(copy_unbound(directory));
+        let unbound = Daemon::start(&space, command.arg("-dc"), &file, &config);
         retry_or_panic("Unbound responds", || {
             query(&format!("@{ipv4}")).map_err(|error| error + &unbound.log())
         });
@@ -187,6 +189,19 @@ impl Dns {
         }
         (200, String::new(), b"good".into())
     }
+}
+
+/// Returns a copy of Unbound's binary. The package's AppArmor profile is attached to the installed
+/// path, and allows no config in the test's directory.
+fn copy_unbound(directory: &Path) -> PathBuf {
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let installed = env::split_paths(&search_path)
+        .map(|dir| dir.join("unbound"))
+        .find(|path| path.is_file())
+        .expect("unbound is in the PATH; scripts/cluster.sh installs it");
+    let copy = directory.join("unbound");
+    fs::copy(installed, &copy).expect("copy unbound");
+    copy
 }
 
 /// Extracts the token from deSEC's header, or the password from basic authentication.
