@@ -33,6 +33,7 @@ mod masters;
 mod masters_recovery;
 mod old_kernel;
 mod pause;
+mod pod_check;
 mod released;
 mod reload;
 mod revocation;

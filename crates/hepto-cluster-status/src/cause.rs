@@ -5,6 +5,7 @@
 
 use hepto_base::plain_text;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
+use hepto_kube::runtime_error::{SandboxError, excerpt};
 use serde_json::Value;
 
 use crate::crash_loop::CrashLoops;
@@ -117,20 +118,32 @@ pub fn of_pod(pod: &Value) -> Text {
 pub fn of_warning(warning: &Value) -> Option<Text> {
     let message = text(warning, "/message");
     match text(warning, "/reason") {
-        "FailedMount" | "FailedAttachVolume" | "FailedCreatePodSandBox" => {
-            // The output of a mount helper or a driver may repeat its options.
-            let starts = ["mount failed", "rpc error"].map(|start| message.find(start));
+        "FailedMount" | "FailedAttachVolume" => {
+            // The output of a mount helper or a driver may repeat its options. A gRPC code cannot.
+            let starts = ["mount failed", " desc = "].map(|start| message.find(start));
             let end = starts.into_iter().flatten().min().unwrap_or(message.len());
             Some(Text::verbatim(quote(
                 message[..end].trim_end_matches([' ', ':']),
             )))
         }
+        "FailedCreatePodSandBox" => Some(of_sandbox_error(message)),
         // The first part has the pod's name, which changes with each attempt.
         "FailedCreate" => Some(match message.split_once(" is forbidden: ") {
             Some((_, message)) => text!(cause_rejected, message = quote(message)),
             None => text!(cause_rejected, message = "FailedCreate"),
         }),
         _ => None,
+    }
+}
+
+fn of_sandbox_error(message: &str) -> Text {
+    let error = SandboxError::parse(message);
+    let cause = error.text();
+    match error {
+        SandboxError::Image { .. } | SandboxError::MissingPlugin(_) => cause,
+        SandboxError::Network | SandboxError::Runtime => {
+            text!(cause_with_error, cause, error = excerpt(message))
+        }
     }
 }
 

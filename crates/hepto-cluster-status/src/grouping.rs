@@ -90,6 +90,7 @@ pub fn group<'a>(
     applications: &[Application],
 ) -> Vec<Group<'a>> {
     causes.extend(problems.iter().copied().filter_map(Cause::failed_disk));
+    causes.extend(problems.iter().copied().filter_map(Cause::failed_sandbox));
     causes.extend(failovers::causes(&problems, applications));
     let mut groups = Vec::new();
     for mut cause in causes {

@@ -21,6 +21,9 @@ pub struct Inventory {
     pub applications: Vec<Application>,
     /// Sorted by host.
     pub sites: Vec<Site>,
+    /// Whether CoreDNS has a ready pod. Absent if none is expected, or if the master's release does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dns_ready: Option<bool>,
 }
 
 /// A namespace that has or wants pods, or has volumes or sites.

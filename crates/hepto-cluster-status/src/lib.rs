@@ -7,6 +7,7 @@
 mod cause;
 mod crash_loop;
 mod cron_job;
+mod dns;
 mod gitops;
 mod grouping;
 mod home_loss;

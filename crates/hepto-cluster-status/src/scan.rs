@@ -275,6 +275,7 @@ impl Scan {
     pub fn finish(mut self, previous: &Inventory) -> (Inventory, Vec<Diagnostic>, ScanState) {
         self.apply_warnings();
         let workloads = std::mem::take(&mut self.workloads);
+        self.inventory.dns_ready = workloads.is_dns_ready();
         for (key, missing) in workloads.missing_pods() {
             if is_application(key) {
                 self.application(&key.namespace).pods += missing;

@@ -4,6 +4,7 @@ mod cluster;
 mod gitops;
 mod grouping;
 mod operators;
+mod pod_start;
 mod privileges;
 mod released;
 mod scan;

@@ -9,9 +9,9 @@ use hepto_kube::Ready;
 use hepto_kube::field::{is_hibernated, is_terminating};
 use serde_json::Value;
 
-use crate::cause;
 use crate::object::{Key, NamespacedProblem, count, is_unmonitored, text};
 use crate::suppressions::Suppressions;
+use crate::{cause, dns};
 
 /// A workload must lack pods for this long without progress. With the delay of a
 /// notification, that stays below 15 minutes.
@@ -68,6 +68,8 @@ pub struct Workloads {
     pending_pods: BTreeMap<Key, Key>,
     /// The objects that own a workload, which is reported in their place.
     parents: BTreeSet<Key>,
+    /// Set if a pod of the cluster's DNS cannot pull its image.
+    dns_image_problem: Option<Diagnostic>,
 }
 
 impl Workloads {
@@ -189,6 +191,9 @@ impl Workloads {
         } else {
             workload.cause.get_or_insert_with(|| cause::of_pod(pod));
         }
+        if self.dns_image_problem.is_none() && key == dns::deployment() {
+            self.dns_image_problem = dns::image_problem(pod);
+        }
         if phase == "Pending" && node.is_some() && !cause::has_sandbox(pod) {
             self.pending_pods.insert(Key::of("Pod", pod), key);
         }
@@ -202,6 +207,22 @@ impl Workloads {
         {
             workload.warning = Some(warning.clone());
         }
+    }
+
+    /// Whether the cluster's DNS has a ready pod; `None` if none is expected.
+    pub fn is_dns_ready(&self) -> Option<bool> {
+        let dns = self.all.get(&dns::deployment())?;
+        (dns.wanted > Some(0) && !dns.is_ignored).then_some(dns.ready > 0)
+    }
+
+    /// Returns the problem that replaces the generic one of the DNS's Deployment.
+    fn dns_outage(&self) -> Option<Diagnostic> {
+        if self.is_dns_ready()? {
+            return None;
+        }
+        let cause = self.all.get(&dns::deployment())?.cause();
+        let image_problem = self.dns_image_problem.clone();
+        Some(image_problem.unwrap_or_else(|| dns::problem(cause)))
     }
 
     /// Whether an Event could explain anything.
@@ -227,6 +248,7 @@ impl Workloads {
     ) -> Vec<NamespacedProblem> {
         let mut previous = std::mem::take(progress);
         let mut problems = Vec::new();
+        let mut dns_outage = self.dns_outage();
         for (key, workload) in self.all {
             let mut state = previous.remove(&key).unwrap_or_default();
             if !workload.is_incomplete() {
@@ -235,14 +257,19 @@ impl Workloads {
             state.nodes.extend(workload.nodes.iter().cloned());
             let is_waiting = workload.has_job || suppressions.has_node(&state.nodes);
             let is_reported = state.stall.iter().any(|stall| stall.reported_as.is_some());
-            if workload.is_ignored || suppressions.namespaces.contains(&key.namespace) {
+            let problem = if workload.is_ignored || suppressions.namespaces.contains(&key.namespace)
+            {
                 state.stall = None;
+                None
             } else if !workload.is_incomplete() || (is_waiting && !is_reported) {
                 state.stall = None;
-                problems.extend(workload.crash.map(|crash| key.problem(crash)));
+                workload.crash
             } else {
-                let problem = workload.problem(&key, &mut state.stall, now);
-                problems.extend(problem.map(|problem| key.problem(problem)));
+                workload.problem(&key, &mut state.stall, now)
+            };
+            if let Some(problem) = problem {
+                let specific = dns_outage.take_if(|_| key == dns::deployment());
+                problems.push(key.problem(specific.unwrap_or(problem)));
             }
             progress.insert(key, state);
         }
@@ -301,8 +328,8 @@ impl Workload {
         Some(problem)
     }
 
-    fn cause(self) -> Text {
-        let cause = self.warning.or(self.cause);
+    fn cause(&self) -> Text {
+        let cause = self.warning.as_ref().or(self.cause.as_ref()).cloned();
         cause.unwrap_or_else(|| text!(cause_no_pod))
     }
 

@@ -370,10 +370,11 @@ impl Workload {
         self.kube().is_some_and(Kube::has_failed)
     }
 
-    /// Restarts k3s if its certificates or etcd need it. `masters_online`: every other master
-    /// serves.
+    /// Advances the pod check, and restarts k3s if its certificates or etcd need it.
+    /// `masters_online`: every other master serves.
     pub fn maintain(&mut self, masters_online: bool) {
         if let Some(supervisor) = &mut self.supervisor {
+            supervisor.check_pods(&self.lifecycle);
             let event = supervisor.maintain(&self.lifecycle, masters_online);
             self.handle_events(event);
         }

@@ -68,7 +68,7 @@ pub fn is_data_too_new(line: &str) -> bool {
 }
 
 /// Reads the log after `since`, limited to the last [`MAX_TAIL_BYTES`].
-fn read_tail(log: &Path, since: Option<Position>) -> Option<String> {
+pub fn read_tail(log: &Path, since: Option<Position>) -> Option<String> {
     let mut file = File::open(log).ok()?;
     let now = Position::end(log)?;
     // If the log was rotated, all of its content is new.

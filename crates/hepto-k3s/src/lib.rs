@@ -28,6 +28,7 @@ pub mod new_keys;
 mod no_proxy;
 mod path_overrides;
 pub mod paths;
+pub mod pod_check;
 mod protobuf;
 mod prune_unpacked;
 pub mod readiness_probe;

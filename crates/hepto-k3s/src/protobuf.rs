@@ -1,4 +1,4 @@
-//! Reads protobuf messages without their schema.
+//! Reads and writes protobuf messages without their schema.
 
 /// The number and the encoded value of a protobuf field.
 pub type Field<'a> = (u64, &'a [u8]);
@@ -33,4 +33,21 @@ fn varint<'a>(input: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
 /// Decodes an unsigned varint.
 pub fn integer(mut encoded: &[u8]) -> Option<u64> {
     Some(varint(&mut encoded)?.0)
+}
+
+/// Encodes a string or a nested message. A message is the concatenation of its fields.
+pub fn encode_field(number: usize, value: &[u8]) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    push_varint(&mut encoded, number << 3 | 2);
+    push_varint(&mut encoded, value.len());
+    encoded.extend_from_slice(value);
+    encoded
+}
+
+fn push_varint(output: &mut Vec<u8>, mut value: usize) {
+    while value >= 0x80 {
+        output.push(value as u8 | 0x80);
+        value >>= 7;
+    }
+    output.push(value as u8);
 }

@@ -9,13 +9,12 @@ mod images;
 mod pod_state;
 mod programs;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 pub use self::images::request_image_reset;
-use crate::paths::{CONFIG_DIR, DATA_DIR, host_path};
+use crate::paths::{CONFIG_DIR, DATA_DIR, host_path, sandbox_path};
 
 /// Repairs the node in `<storage>/<node>`. `init` is the host PID of its sandbox's init, if that is
 /// alive. k3s must not be running. Blocks on disk I/O.
@@ -45,11 +44,4 @@ pub fn run(directory: &Path, init: Option<i32>) -> Result<(), Diagnostic> {
 /// Reports the disk space that a repair has left in use. `k3s` is the host PID of the running k3s.
 pub fn leftovers(k3s: i32) -> Option<Diagnostic> {
     images::leftovers(&sandbox_path(k3s, DATA_DIR))
-}
-
-/// Returns a path to one of the sandbox's mount points. Only it shows the content of a disk image.
-fn sandbox_path(pid: i32, mount_point: &str) -> PathBuf {
-    // An absolute symbolic link on the host would lead out of /proc/PID/root.
-    let resolved = fs::canonicalize(mount_point).unwrap_or_else(|_| mount_point.into());
-    format!("/proc/{pid}/root{}", resolved.display()).into()
 }

@@ -5,6 +5,7 @@
 
 mod coordination;
 mod diagnostics;
+mod pods;
 mod preflight;
 mod probe;
 mod ready_tasks;
@@ -32,6 +33,7 @@ use self::scheduled_restart::Monitor;
 use self::start::DiskWork;
 use super::lifecycle::{Event, Lifecycle, Membership, State};
 use super::paths::host_path;
+use super::pod_check::PodCheck;
 use super::server_settings::ServerSettings;
 use super::upgrade::Attempt;
 use super::version::KubernetesVersion;
@@ -86,6 +88,8 @@ pub struct Supervisor {
     /// loses no change.
     reported_state: State,
     probe: Option<Probe>,
+    /// `None` until the running k3s is up.
+    pod_check: Option<PodCheck>,
     /// Running disk work that precedes a start.
     disk_work: Option<DiskWork>,
     /// Kubernetes version of the k3s that is about to start.
@@ -149,6 +153,7 @@ impl Supervisor {
             view,
             reported_state: State::Prepare,
             probe: None,
+            pod_check: None,
             disk_work: None,
             kubernetes: KubernetesVersion::UNKNOWN,
             preflight: Preflight::default(),
@@ -320,10 +325,11 @@ impl Supervisor {
         target(&self.settings, self.role)
     }
 
-    /// Reports a start or a stop of k3s to the Kubernetes client, and cancels the probe and the
-    /// heartbeats, which are out of date now.
+    /// Reports a start or a stop of k3s to the Kubernetes client, and cancels the probe, the pod
+    /// check and the heartbeats, which are out of date now.
     fn set_k3s_state(&mut self, state: K3sState) {
         self.probe = None;
+        self.pod_check = None;
         self.heartbeat = None;
         self.kube.set_k3s_state(state);
     }

@@ -43,6 +43,7 @@ mod ready;
 mod reconciler;
 mod report;
 pub mod routes;
+pub mod runtime_error;
 mod spawner;
 mod startup_heartbeat;
 mod state;

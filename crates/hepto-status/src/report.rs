@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 pub use ddns::DdnsStatus;
 use format::duration;
 pub use history::{QUARTER, QUARTERS, SpanState, SpanStatus};
-pub use k3s::{CertificateStatus, DatastoreStatus, Download, K3sStatus};
+pub use k3s::{CertificateStatus, DatastoreStatus, Download, K3sStatus, PodCheck};
 pub use limits::{LimitStatus, LimitsStatus, RateStatus};
 pub use mesh::{AnchorContact, AnchorStatus, MeshStatus, RelayedStatus};
 pub use node_list::{ListedNode, MemberState, NodeList, removed_nodes};

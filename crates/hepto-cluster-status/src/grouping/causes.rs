@@ -37,6 +37,13 @@ const BACKUP_DISK: &[Pattern] = &[
     (Code::W_VOLUME_DEGRADED, "NODE has no room"),
 ];
 const FAILOVER: &[Pattern] = &[(Code::W_VOLUME_FAILED_OVER, "failed over from NODE")];
+/// The problems that quote the cause of a failed pod sandbox.
+const SANDBOX_CONSEQUENCES: [Code; 4] = [
+    Code::W_WORKLOAD_CRASHING,
+    Code::W_WORKLOAD_DNS,
+    Code::W_WORKLOAD_JOB,
+    Code::W_WORKLOAD_UNAVAILABLE,
+];
 
 /// Something that explains several problems.
 pub struct Cause {
@@ -93,6 +100,19 @@ impl Cause {
         let namespaces = problem.between("it has volumes of ", ", whose")?;
         let mut cause = Cause::new(problem.clone(), &[problem]);
         cause.namespaces = namespaces.split(", ").map(String::from).collect();
+        Some(cause)
+    }
+
+    /// Returns the cause if the problem is about a node that cannot start pods. It explains the
+    /// workloads that fail in the same way.
+    pub fn failed_sandbox(problem: &Problem) -> Option<Cause> {
+        if !problem.has_code(Code::W_K3S_PODS) {
+            return None;
+        }
+        let (_, phrase) = problem.what.split_once(": ")?;
+        let mut cause = Cause::new(problem.clone(), &[problem]);
+        let consequences = SANDBOX_CONSEQUENCES.map(|code| (code, phrase.to_owned()));
+        cause.consequences = consequences.into();
         Some(cause)
     }
 

@@ -7,7 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s as k3s;
 use hepto_k3s::State;
 use hepto_k3s::acquire::Stage;
-use hepto_status::{CertificateStatus, DatastoreStatus, Download, K3sStatus};
+use hepto_status::{CertificateStatus, DatastoreStatus, Download, K3sStatus, PodCheck};
 
 use super::super::pause;
 use super::Workload;
@@ -46,12 +46,15 @@ impl Workload {
             .as_ref()
             .map(|supervisor| supervisor.observed().clone());
         let observed = observed.unwrap_or_default();
+        let supervisor = self.supervisor.as_ref();
+        let verdict = supervisor.and_then(|supervisor| supervisor.pod_verdict(&self.lifecycle));
         Some(K3sStatus {
             state: self.state()?,
             since_s: since.into(),
             pid,
             restarts: self.lifecycle.restarts(),
             ready: self.lifecycle.state() == State::Ready,
+            pod_check: verdict.map(PodCheck::from),
             upgrade: self.upgrade(),
             detail: (!details.is_empty()).then(|| details.join("; ")),
             download: self.download(),

@@ -10,6 +10,7 @@ use crate::certificate_expiry::Certificates;
 use crate::datastore_size::DatastoreSize;
 use crate::last_logged_error;
 use crate::lifecycle::{Event, Lifecycle, State};
+use crate::pod_check::Verdict;
 use crate::repair;
 use crate::scheduled_restart::{Conditions, Maintenance, Observation};
 
@@ -90,7 +91,7 @@ impl Supervisor {
         schedule.record_start(observed, Instant::now(), SystemTime::now());
     }
 
-    /// Returns all diagnostics for k3s, its certificates, its datastore and the controllers.
+    /// Returns all diagnostics for k3s, its certificates, its datastore, its pods and the controllers.
     pub fn diagnostics(&self, lifecycle: &Lifecycle) -> Vec<Diagnostic> {
         let observed = self.observed();
         let now = SystemTime::now();
@@ -105,6 +106,9 @@ impl Supervisor {
             self.state_diagnostic(lifecycle)
                 .filter(|diagnostic| !is_explained(diagnostic)),
         );
+        if let Some(Verdict::Failed(problem)) = self.pod_verdict(lifecycle) {
+            diagnostics.push(problem);
+        }
         let k3s = lifecycle.pid().and(self.host_pid);
         diagnostics.extend(k3s.and_then(repair::leftovers));
         diagnostics.extend(self.kube.report().problems);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_cluster_status::{ClusterStatus, Node, Problem};
+use hepto_cluster_status::{Cause, ClusterStatus, Node, Problem};
 use hepto_diagnostic::{Code, diagnostic};
 
 use super::alerts::{DAY, HOUR, is_failure_of};
@@ -63,6 +63,8 @@ pub struct Conditions {
     /// Nodes that are offline, paused or recovering, with their applications and sites, and the
     /// applications on failed disks.
     affected: BTreeSet<String>,
+    /// The reasons why online nodes cannot start pods.
+    failed_sandboxes: Vec<Cause>,
     /// Whether more failovers are about to be reported.
     pub is_failing_over: bool,
     has_older_sender: bool,
@@ -90,6 +92,11 @@ impl Conditions {
         }
         for node in &status.nodes {
             conditions.affected.extend(stopped_by_disk(status, node));
+            if inputs.reachability(&node.name) == Reachability::Online {
+                let problems = node.summary.iter().flat_map(|summary| &summary.problems);
+                let causes = problems.filter_map(Cause::failed_sandbox);
+                conditions.failed_sandboxes.extend(causes);
+            }
         }
         let masters = status.nodes.iter().filter(|node| node.master).count();
         conditions.is_api_down = 2 * down.iter().filter(|node| node.master).count() >= masters;
@@ -158,6 +165,10 @@ impl Conditions {
         (has_code(problem, &CAUSED_BY_ANY_NODE) && self.is_any_node_down)
             || (is_listed(problem, CAUSED_BY_API) && self.is_api_down)
             || (is_listed(problem, CAUSED_BY_NAMED) && names(&problem.what).any(is_affected))
+            || self
+                .failed_sandboxes
+                .iter()
+                .any(|cause| cause.explains(problem))
     }
 
     /// Returns the text that resolves an absent condition, unless it may only be hidden.

@@ -4,6 +4,7 @@ mod delivery;
 mod failed_disk;
 mod mutes;
 mod outages;
+mod pod_start;
 mod problems;
 mod senders;
 mod whole_node;

@@ -16,7 +16,7 @@ use hepto_membership::join_token::InheritedSettings;
 use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use rustix::system::uname;
 
-use super::new_node::{NewNode, Request, SetupArgs};
+use super::new_node::{NewNode, Request, SetupArgs, pods};
 use crate::cli::wait::Goal;
 
 /// Time for k3s to become ready, including its download.
@@ -104,7 +104,9 @@ pub fn run(args: CreateArgs) -> anyhow::Result<ExitCode> {
         false => START_TIMEOUT,
     };
     new.wait(Goal::Ready, timeout)?;
-    print(conclusion(&new).as_bytes())?;
+    let warning = new.wait_for_pods();
+    print(conclusion(&new, warning.as_ref()).as_bytes())?;
+    pods::print_warning(warning);
     new.print_protection()?;
     Ok(ExitCode::SUCCESS)
 }
@@ -146,12 +148,13 @@ fn generate_keys(new: &NewNode) -> Result<(), Diagnostic> {
 }
 
 /// Describes how other homes find the cluster, and the next step.
-fn conclusion(new: &NewNode) -> String {
+fn conclusion(new: &NewNode, warning: Option<&Diagnostic>) -> String {
     let cluster = &new.files.cluster;
     let node = &new.files.node;
     let config = new.files.config.display();
     let port = new.plan.port;
-    let mut text = format!("\n{cluster} is created, and {node} is its master.\n");
+    let end = pods::qualification(warning);
+    let mut text = format!("\n{cluster} is created, and {node} is its master{end}\n");
     let anchors = new.plan.anchors.as_deref().unwrap_or_default();
     if !anchors.is_empty() {
         text += &format!(

@@ -16,7 +16,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_membership::join_token::{JoinToken, TokenError};
 use hepto_status::{Status, StatusClient};
 
-use super::new_node::{NewNode, Request, SetupArgs};
+use super::new_node::{NewNode, Request, SetupArgs, pods};
 use crate::cli::wait::Goal;
 
 /// Time for the started node to reach another one.
@@ -70,7 +70,9 @@ pub fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
         }
     }
     new.wait(Goal::Mesh, MESH_TIMEOUT)?;
-    print(conclusion(&new)?.as_bytes())?;
+    let warning = new.wait_for_pods();
+    print(conclusion(&new, warning.as_ref())?.as_bytes())?;
+    pods::print_warning(warning);
     new.print_protection()?;
     Ok(ExitCode::SUCCESS)
 }
@@ -135,20 +137,16 @@ fn request_status(new: &NewNode) -> anyhow::Result<Status> {
     hepto_control::node_selection::request_with_retry(&new.target(), Client::status)
 }
 
-fn conclusion(new: &NewNode) -> anyhow::Result<String> {
+fn conclusion(new: &NewNode, warning: Option<&Diagnostic>) -> anyhow::Result<String> {
     let status = request_status(new)?;
     let mesh = &status.mesh;
-    let k3s = status.k3s.as_ref();
+    let end = pods::qualification(warning);
     let mut text = format!(
-        "\n{} is a node of {}: {} of {} nodes reachable.\n",
+        "\n{} is a node of {}: {} of {} nodes reachable{end}\n",
         new.files.node, new.files.cluster, mesh.reachable, mesh.members
     );
-    match k3s {
-        Some(k3s) if !k3s.ready => {
-            text += "k3s starts next. `hepto-node status` shows its progress.\n"
-        }
-        None if new.settings.is_k3s_enabled() => text += "Restart the node to start k3s.\n",
-        _ => {}
+    if status.k3s.is_none() && new.settings.is_k3s_enabled() {
+        text += "Restart the node to start k3s.\n";
     }
     Ok(text)
 }

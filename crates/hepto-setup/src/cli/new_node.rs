@@ -3,6 +3,7 @@
 //! Running the same command again continues after a failure at any step. An existing config is
 //! the starting point, and only keys that a new option or a new token changes are rewritten.
 
+pub(super) mod pods;
 mod start;
 mod uplink_check;
 

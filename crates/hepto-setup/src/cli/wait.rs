@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use hepto_base::units::parse_duration;
 use hepto_control::node_selection::{self, Target};
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text, diagnostic, text};
-use hepto_status::{AnchorStatus, MeshStatus, Role, Status, StatusClient};
+use hepto_status::{AnchorStatus, K3sStatus, MeshStatus, Role, Status, StatusClient};
 
 /// Time between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -109,10 +109,7 @@ fn missing(goal: Goal, status: &Status) -> Result<Option<Text>, Diagnostic> {
         Goal::Mesh => Some(text!(wait_no_peer, count = mesh.members - 1)),
         Goal::K3s => match &status.k3s {
             Some(k3s) if k3s.ready => None,
-            Some(k3s) => Some(match &k3s.detail {
-                Some(detail) => text!(wait_k3s_detail, state = k3s.state, detail),
-                None => text!(wait_k3s, state = k3s.state),
-            }),
+            Some(k3s) => Some(k3s_state(k3s)),
             None => {
                 return Err(diagnostic!(E_WAIT_NO_K3S, node = status.node));
             }
@@ -129,6 +126,14 @@ fn missing(goal: Goal, status: &Status) -> Result<Option<Text>, Diagnostic> {
     match problems.find(|problem| problem.code() == Code::E_MESH_ANCHOR_FAMILY) {
         Some(problem) if missing.is_some() && needs_others => Err(problem.clone()),
         _ => Ok(missing),
+    }
+}
+
+/// Describes a k3s that is not ready.
+pub(super) fn k3s_state(k3s: &K3sStatus) -> Text {
+    match &k3s.detail {
+        Some(detail) => text!(wait_k3s_detail, state = k3s.state, detail),
+        None => text!(wait_k3s, state = k3s.state),
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use hepto_base::{Seconds, Timestamp};
 use hepto_k3s::certificate_expiry::{self, Expiry};
 use hepto_k3s::datastore_size::DatastoreSize;
+use hepto_k3s::pod_check::Verdict;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,9 @@ pub struct K3sStatus {
     pub restarts: u32,
     /// Whether k3s is ready.
     pub ready: bool,
+    /// Whether a test pod has started; `null` unless k3s is up, with its own containerd.
+    #[serde(default)]
+    pub pod_check: Option<PodCheck>,
     /// Name of the k3s version to which an upgrade is in progress.
     #[serde(default)]
     pub upgrade: Option<String>,
@@ -51,6 +55,28 @@ pub struct K3sStatus {
     pub zones: BTreeMap<String, String>,
 }
 
+/// The result of starting a test pod on the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PodCheck {
+    /// There is no result yet.
+    Pending,
+    /// Pods can start.
+    Passed,
+    /// Pods cannot start. The problem `W-K3S-PODS` has the cause.
+    Failed,
+}
+
+impl From<Verdict> for PodCheck {
+    fn from(verdict: Verdict) -> PodCheck {
+        match verdict {
+            Verdict::Pending => PodCheck::Pending,
+            Verdict::Passed => PodCheck::Passed,
+            Verdict::Failed(_) => PodCheck::Failed,
+        }
+    }
+}
+
 impl K3sStatus {
     /// The lines that `status` shows.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
@@ -60,7 +86,17 @@ impl K3sStatus {
         let pid = self.pid.map(|pid| format!(", process {pid}"));
         let pid = pid.unwrap_or_default();
         let summary = format!("{state} since {since}{pid}, {restarts} restarts");
-        let lines = [Some(summary), self.detail.clone(), self.certificates_text()];
+        let pods = match self.pod_check {
+            Some(PodCheck::Pending) => Some("checking whether pods can start".to_owned()),
+            Some(PodCheck::Failed) => Some("new pods cannot start".to_owned()),
+            Some(PodCheck::Passed) | None => None,
+        };
+        let lines = [
+            Some(summary),
+            self.detail.clone(),
+            pods,
+            self.certificates_text(),
+        ];
         lines.into_iter().flatten()
     }
 

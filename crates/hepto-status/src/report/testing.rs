@@ -96,6 +96,7 @@ pub fn sample() -> Status {
             pid: Some(1300),
             restarts: 0,
             ready: true,
+            pod_check: Some(super::PodCheck::Passed),
             upgrade: None,
             detail: None,
             download: None,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use hepto_config::secret_file::quote;
 use hepto_control::node_selection::Target;
 use hepto_control::terminal::print;
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_diagnostic::{Exit, Text, diagnostic};
 
 use super::NewNode;
 use crate::cli::wait::{Goal, wait};
@@ -46,30 +46,44 @@ impl NewNode {
 
 /// Like [`NewNode::wait`], for any node on this machine.
 pub fn wait_for(target: &Target, node: &str, goal: Goal, timeout: Duration) -> anyhow::Result<()> {
-    let mut state = String::new();
-    let mut since = Instant::now();
-    let mut is_reported = false;
-    let missing = wait(target, goal, timeout, |missing| {
-        // Counters and percentages change all the time, and are no new state.
-        let words: String = missing
-            .to_string()
-            .chars()
-            .filter(|c| !c.is_ascii_digit())
-            .collect();
-        if words != state {
-            state = words;
-            since = Instant::now();
-            is_reported = false;
-        }
-        if !is_reported && since.elapsed() > PROGRESS_DELAY {
-            eprintln!("Waiting: {missing}");
-            is_reported = true;
-        }
-    })?;
+    let mut progress = ProgressPrinter::new();
+    let missing = wait(target, goal, timeout, |missing| progress.report(missing))?;
     let Some(missing) = missing else {
         return Ok(());
     };
     Err(diagnostic!(E_SETUP_WAIT, node, reason = missing)
         .with_exit(Exit::NotReady)
         .into())
+}
+
+/// Prints what a wait is for, once for each state that lasts.
+pub(super) struct ProgressPrinter {
+    state: String,
+    since: Instant,
+    is_reported: bool,
+}
+
+impl ProgressPrinter {
+    pub fn new() -> ProgressPrinter {
+        ProgressPrinter {
+            state: String::new(),
+            since: Instant::now(),
+            is_reported: false,
+        }
+    }
+
+    pub fn report(&mut self, missing: &Text) {
+        // Counters and percentages change all the time, and are no new state.
+        let mut words = missing.to_string();
+        words.retain(|c| !c.is_ascii_digit());
+        if words != self.state {
+            self.state = words;
+            self.since = Instant::now();
+            self.is_reported = false;
+        }
+        if !self.is_reported && self.since.elapsed() > PROGRESS_DELAY {
+            eprintln!("Waiting: {missing}");
+            self.is_reported = true;
+        }
+    }
 }
