@@ -40,6 +40,7 @@ mod offline;
 mod offline_copy;
 mod one_address;
 mod owner;
+mod pod_check;
 mod pods;
 mod postgresql;
 mod power_cut;

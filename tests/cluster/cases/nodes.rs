@@ -5,8 +5,8 @@ use crate::host::Sysctls;
 use crate::report::run;
 use crate::{
     TEST_TIMEOUT, cordon, coredns, disk_full, disk_layouts, disk_pressure, firewall, host, idle,
-    lifecycle, masters, moved, network, offline, one_address, owner, pods, power_cut, revocation,
-    shared_host, small, upgrade, volumes, volunteer,
+    lifecycle, masters, moved, network, offline, one_address, owner, pod_check, pods, power_cut,
+    revocation, shared_host, small, upgrade, volumes, volunteer,
 };
 
 #[test]
@@ -43,6 +43,15 @@ fn a_master_and_an_agent() {
         network::check_pod_to_pod(&cluster, report);
         cluster.stop(report);
     });
+}
+
+#[test]
+fn nodes_that_cannot_start_pods() {
+    run(
+        "Nodes that cannot start pods",
+        TEST_TIMEOUT,
+        pod_check::check,
+    );
 }
 
 #[test]
