@@ -2,6 +2,7 @@
 # Runs the cluster tests and writes their report to target/cluster-test*.md. Root.
 #
 #   scripts/cluster.sh k3s|apps|ingress [NAME...]   a suite, or its tests whose names contain a NAME
+#   scripts/cluster.sh conformance [NAME...]        Kubernetes' conformance suite, or its tests whose names contain a NAME
 #   scripts/cluster.sh soak                         see tests/cluster/soak/README.md
 #   scripts/cluster.sh disks|applications           see docs/development/benchmarks
 #   scripts/cluster.sh images DIRECTORY             copies k3s, its images and those of the tests there, for a virtual machine
@@ -17,8 +18,8 @@ kind=${1:-}
 target=test-$kind
 [ "$kind" != soak ] || target=soak
 [[ ! $kind =~ disks|applications ]] || target=bench-$kind
-[[ $kind =~ ^(k3s|apps|ingress|soak|disks|applications|images)$ ]] ||
-    fail "usage: scripts/cluster.sh k3s|apps|ingress|soak|disks|applications|images"
+[[ $kind =~ ^(k3s|apps|ingress|conformance|soak|disks|applications|images)$ ]] ||
+    fail "usage: scripts/cluster.sh k3s|apps|ingress|conformance|soak|disks|applications|images"
 page=target/cluster-test-$kind.md
 [ "$(id -u)" = 0 ] || fail "it builds network namespaces and needs root; try: sudo -E make $target"
 
@@ -140,6 +141,22 @@ if [ "$kind" = soak ]; then
     cargo test --workspace --locked --test cluster -- --ignored --exact soak --show-output >"$HEPTO_OUTPUT/lab.log" ||
         fail "the lab has failed; see soak.log and lab.log in $HEPTO_OUTPUT"
     soak check "$HEPTO_OUTPUT/history.jsonl"
+    exit
+fi
+if [ "$kind" = conformance ]; then
+    mkdir "$images/all"
+    ln -s "$HEPTO_K3S_IMAGES"/* "$HEPTO_CONFORMANCE_IMAGES"/* "$images/all"
+    HEPTO_OUTPUT=$PWD/target/conformance/$(date -u +%Y%m%dT%H%M%S)
+    export HEPTO_OUTPUT HEPTO_K3S_IMAGES=$images/all
+    [ $# = 1 ] || export HEPTO_ROWS=$(IFS='|'; echo "${*:2}")
+    python3 -B tests/cluster/conformance_suite.py --check
+    mkdir -p "$HEPTO_OUTPUT"
+    cargo build --workspace --bins --test cluster --locked
+    say "the progress is in $HEPTO_OUTPUT/1/e2e.log"
+    status=0
+    cargo test --workspace --locked --test cluster -- --ignored --exact conformance --show-output >"$HEPTO_OUTPUT/lab.log" || status=$?
+    ! compgen -G "$HEPTO_OUTPUT/*/report.md" >/dev/null || cat "$HEPTO_OUTPUT"/*/report.md
+    [ $status = 0 ] || fail "a test or the lab has failed; see $HEPTO_OUTPUT"
     exit
 fi
 if [ "$kind" = k3s ] && [ -z "${HEPTO_K3S_NEXT:-}" ]; then

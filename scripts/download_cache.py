@@ -1,7 +1,9 @@
 """A directory of downloaded files. Each path names a version, and a file appears there only once it is complete."""
 
 import hashlib
+import io
 import json
+import re
 import shutil
 import subprocess
 import tarfile
@@ -48,10 +50,12 @@ class Cache:
         return path
 
 
-def run(*command: str | Path) -> None:
+def run(*command: str | Path) -> str:
+    """Returns the command's standard output."""
     result = subprocess.run(command, capture_output=True, check=False)
     if result.returncode != 0:
         raise CacheError(f"{command[0]} failed: {result.stderr[-2000:].decode(errors='replace').strip()}")
+    return result.stdout.decode(errors="replace")
 
 
 def download(cache: Cache, location: str, output: Path) -> None:
@@ -147,6 +151,43 @@ class Member:
                 shutil.copyfileobj(open_file(archive, self.path), file)
         except (KeyError, tarfile.TarError) as error:
             raise CacheError(f"cannot read {self.path} in {self.archive.key}") from error
+
+
+@dataclass(frozen=True)
+class ListedImages:
+    """One archive with the images that a program prints with --list-images, and whose names match a regular expression."""
+
+    program: Member
+    pattern: str
+
+    @property
+    def key(self) -> str:
+        return f"{self.program.key}-images.tar"
+
+    def write(self, cache: Cache, output: Path) -> None:
+        listed = run(cache.fetch(self.program), "--list-images").split()
+        names = sorted({name for name in listed if re.fullmatch(self.pattern, name)})
+        if not names:
+            raise CacheError(f"{self.program.key} lists none of the expected images")
+        merge_images([cache.fetch(Image(*name.rsplit(":", 1))) for name in names], output)
+
+
+def merge_images(archives: list[Path], output: Path) -> None:
+    """Merges archives of `docker save`. Layers and configs are named after their digests, so equal names are equal files."""
+    manifests = []
+    seen = {"manifest.json", "repositories"}
+    with tarfile.open(output, "w") as merged:
+        for path in archives:
+            with tarfile.open(path) as archive:
+                manifests += json.load(open_member(archive, "manifest.json"))
+                for member in archive:
+                    if member.name not in seen:
+                        seen.add(member.name)
+                        merged.addfile(member, archive.extractfile(member) if member.isfile() else None)
+        content = json.dumps(manifests).encode()
+        member = tarfile.TarInfo("manifest.json")
+        member.size = len(content)
+        merged.addfile(member, io.BytesIO(content))
 
 
 @dataclass(frozen=True)

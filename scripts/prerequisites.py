@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Provides the files that the suites with a real k3s need; see docs/development/cluster-tests.md.
 
-prerequisites.py download [NAME...]       fill the cache with these prerequisites, or with all
+prerequisites.py download [NAME...]       fill the cache with these prerequisites, or with those of make test-real
+prerequisites.py download-suite SUITE     fill the cache with what one suite lacks
 prerequisites.py resolve SUITE DIRECTORY  print the suite's variables as shell code; DIRECTORY gets links into the cache
 """
 
@@ -10,11 +11,11 @@ import re
 import shlex
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from download_cache import Build, Cache, CacheError, File, Image, Member, Source
+from download_cache import Build, Cache, CacheError, File, Image, ListedImages, Member, Source
 
 ROOT = Path(__file__).resolve().parent.parent
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -39,6 +40,7 @@ SUITES = {
     ],
     "apps": [*BASE, "metallb"],
     "ingress": [*BASE, "charts", "ingress-images", "wordpress"],
+    "conformance": [*BASE, "conformance", "conformance-images"],
     "soak": [*BASE, "cnpg", "flux", "charts", "ingress-images", "gitea", "helm", "released"],
     "disks": [*BASE, "gitea", "helm"],
     "applications": BASE,
@@ -57,6 +59,11 @@ OPTIONAL = {
     "wordpress": ["ingress_tutorial", "ingress_after_a_takeover"],
 }
 FROM_PATH = {"gitea", "helm", "kubectl"}
+# The images that the conformance tests run. The other end-to-end tests use gigabytes more.
+CONFORMANCE_IMAGES = (
+    r"registry\.k8s\.io/(etcd|pause|e2e-test-images/"
+    r"(agnhost|busybox|glibc-dns-testing|kitten|nautilus|nginx|nonewprivs|nonroot|sample-apiserver)):\S+"
+)
 
 
 @dataclass(frozen=True)
@@ -81,6 +88,12 @@ def release_file(repository: str, tag: str, name: str, checksums: str | None = N
     return File(f"github.com/{repository}/releases/download/{tag}/{name}", checksums)
 
 
+def kubernetes_file(versions: Mapping[str, str], path: str) -> File:
+    """Returns a file of the Kubernetes release that k3s is based on."""
+    kubernetes = re.split("[-+]", versions["K3S"])[0]
+    return File(f"dl.k8s.io/release/{kubernetes}/{path}", f"{Path(path).name}.sha256")
+
+
 def example_tag(example: str, image: str) -> str:
     text = (ROOT / "examples" / example).read_text(encoding="utf-8")
     match = re.search(rf"image: .*\b{image}:(\S+)", text)
@@ -100,16 +113,13 @@ def read_versions(environment: Mapping[str, str]) -> dict[str, str]:
 def programs(versions: Mapping[str, str], arch: str) -> dict[str, Prerequisite]:
     k3s = "k3s" if arch == "amd64" else f"k3s-{arch}"
     checksums = f"sha256sum-{arch}.txt"
-    kubernetes = re.split("[-+]", versions["K3S"])[0]
     helm = f"helm-{versions['HELM']}-linux-{arch}.tar.gz"
     gitea = f"gitea-{versions['GITEA'].removeprefix('v')}-linux-{arch}"
     build = f'git -C {shlex.quote(str(ROOT))} archive {RELEASED_COMMIT} | tar -x; make static; cp target/hepto-node "$1"'
     return {
         "k3s": Prerequisite("HEPTO_K3S", release_file("k3s-io/k3s", versions["K3S"], k3s, checksums)),
         "k3s-next": Prerequisite("HEPTO_K3S_NEXT", release_file("k3s-io/k3s", versions["K3S_NEXT"], k3s, checksums)),
-        "kubectl": Prerequisite(
-            "HEPTO_KUBECTL", File(f"dl.k8s.io/release/{kubernetes}/bin/linux/{arch}/kubectl", "kubectl.sha256")
-        ),
+        "kubectl": Prerequisite("HEPTO_KUBECTL", kubernetes_file(versions, f"bin/linux/{arch}/kubectl")),
         "helm": Prerequisite("HEPTO_HELM", Member(File(f"get.helm.sh/{helm}", f"{helm}.sha256sum"), f"linux-{arch}/helm")),
         "gitea": Prerequisite("HEPTO_GITEA", release_file("go-gitea/gitea", versions["GITEA"], gitea, f"{gitea}.sha256")),
         "released": Prerequisite("HEPTO_RELEASED", Build(f"built/{RELEASED_COMMIT}/hepto-node", build)),
@@ -165,6 +175,17 @@ def add_ons(versions: Mapping[str, str], arch: str) -> dict[str, Prerequisite]:
     }
 
 
+def conformance(versions: Mapping[str, str], arch: str) -> dict[str, Prerequisite]:
+    archive = kubernetes_file(versions, f"kubernetes-test-linux-{arch}.tar.gz")
+    suite = Member(archive, "kubernetes/test/bin/e2e.test")
+    ginkgo = Member(archive, "kubernetes/test/bin/ginkgo")
+    kubectl = kubernetes_file(versions, f"bin/linux/{arch}/kubectl")
+    return {
+        "conformance": Prerequisite("HEPTO_CONFORMANCE", directory_of(suite, ginkgo, kubectl)),
+        "conformance-images": Prerequisite("HEPTO_CONFORMANCE_IMAGES", directory_of(ListedImages(suite, CONFORMANCE_IMAGES))),
+    }
+
+
 class Prerequisites:
     def __init__(self, environment: Mapping[str, str]) -> None:
         self.environment = environment
@@ -177,18 +198,19 @@ class Prerequisites:
         if arch is None:
             raise ValueError(f"the tests do not support {os.uname().machine}")
         versions = read_versions(environment)
-        self.by_name = programs(versions, arch) | images(versions, arch) | add_ons(versions, arch)
+        self.by_name = programs(versions, arch) | images(versions, arch) | add_ons(versions, arch) | conformance(versions, arch)
+
+    def unsupplied(self, names: Iterable[str]) -> list[str]:
+        """Returns the prerequisites that the caller has neither excluded nor supplied."""
+        return [name for name in names if name not in self.excluded and not self.environment.get(self.by_name[name].variable)]
 
     def download(self, names: list[str]) -> None:
         """Continues after a failure, so that one run reports all of them."""
         if unknown := set(names) - set(self.by_name):
             raise ValueError(f"{', '.join(sorted(unknown))}: expected some of {' '.join(self.by_name)}")
         errors = []
-        for name in names or self.by_name:
-            prerequisite = self.by_name[name]
-            if not names and (name in self.excluded or self.environment.get(prerequisite.variable)):
-                continue
-            for source in prerequisite.sources:
+        for name in names:
+            for source in self.by_name[name].sources:
                 try:
                     self.cache.fetch(source)
                 except CacheError as error:
@@ -254,7 +276,11 @@ def main() -> None:
     prerequisites = Prerequisites(os.environ)
     match sys.argv[1:]:
         case ["download", *names]:
-            prerequisites.download(names)
+            # Only make test-conformance needs that suite, and downloads it itself.
+            others = [name for name in prerequisites.by_name if not name.startswith("conformance")]
+            prerequisites.download(names or prerequisites.unsupplied(others))
+        case ["download-suite", suite] if suite in SUITES:
+            prerequisites.download(prerequisites.unsupplied(SUITES[suite]))
         case ["resolve", suite, links] if suite in SUITES:
             for variable, path in prerequisites.resolve(suite, Path(links).resolve()).items():
                 print(f"export {variable}={shlex.quote(str(path))}")

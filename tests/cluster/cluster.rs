@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
 use hepto_tests::{Home, Inventory, Lab, Node, NodeSpec, ensure};
 
 use crate::check::{retry, retry_or_panic, seconds_since, wait_for};
-use crate::node::{data_dir, k3s_log_tail, stop, wait_for_state};
-use crate::objects::{elements, get, has_condition};
+use crate::node::{data_dir, k3s_log, k3s_log_tail, stop, wait_for_state};
+use crate::objects::{elements, get, has_condition, kubectl};
 use crate::report::Report;
 use crate::{PROGRAM, TIMEOUT};
 
@@ -200,6 +200,27 @@ impl Cluster {
         });
     }
 
+    /// Saves each node's config, status and logs, and the state of the pods.
+    pub fn save_logs(&self, directory: &Path) {
+        fs::create_dir_all(directory).expect("create the directory");
+        for node in &self.nodes {
+            let config = fs::read_to_string(&node.config).unwrap_or_default();
+            let list = "get nodes,pods,pvc,events -A --output=wide --request-timeout=5s";
+            let objects = kubectl(node, list);
+            for (extension, text) in [
+                ("toml", config),
+                ("log", node.log()),
+                ("k3s.log", k3s_log(node)),
+                ("status", node.run(&["status", "--all"]).text),
+                ("objects", objects.unwrap_or_else(|error| error)),
+            ] {
+                let file = directory.join(format!("{}.{extension}", node.name()));
+                fs::write(file, text).expect("write the log");
+            }
+        }
+        println!("the logs are in {}", directory.display());
+    }
+
     /// Returns the tail of every k3s log, for failure messages.
     pub fn logs(&self) -> String {
         self.nodes.iter().map(k3s_log_tail).collect()
@@ -242,15 +263,20 @@ fn required_path(variable: &str) -> PathBuf {
     path.into()
 }
 
+/// Returns the archives that every node imports.
+pub fn image_archives() -> Vec<PathBuf> {
+    let mut archives = vec![required_path(TEST_IMAGES_ENV)];
+    let entries = fs::read_dir(required_path(K3S_IMAGES_ENV)).expect("read the image directory");
+    archives.extend(entries.flatten().map(|entry| entry.path()));
+    archives
+}
+
 /// Copies the image archives to k3s's airgap directory.
 pub fn install_images(node: &Node) {
     node.claim();
     let images = data_dir(node).join("agent/images");
     fs::create_dir_all(&images).expect("create the airgap directory");
-    let mut archives = vec![required_path(TEST_IMAGES_ENV)];
-    let entries = fs::read_dir(required_path(K3S_IMAGES_ENV)).expect("read the image directory");
-    archives.extend(entries.flatten().map(|entry| entry.path()));
-    for archive in archives {
+    for archive in image_archives() {
         let name = archive.file_name().expect("an archive has a name");
         fs::copy(&archive, images.join(name))
             // It must survive a power cut.

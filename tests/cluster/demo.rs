@@ -1,36 +1,35 @@
 //! `hepto-node demo --k3s PATH --break`: an application survives the loss of its home.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hepto_tests::{Inventory, Lab, Outcome, assert_contains, assert_lacks, cgroups, stdout};
-use serde_json::{Value, json};
+use hepto_tests::{Inventory, Lab, Outcome, assert_contains, assert_lacks, cgroups};
 
-use crate::cluster::{K3S_IMAGES_ENV, TEST_IMAGES_ENV, program_under_test, this_k3s};
-use crate::objects::elements;
+use crate::cluster::{image_archives, program_under_test, this_k3s};
 use crate::report::Report;
 
 /// Runs the demo, with the real delay of the notification.
 pub fn check(report: &mut Report) {
     let what = "the demo follows the notification, shows the data in another home, and cleans up";
-    let k3s_images = std::env::var_os(K3S_IMAGES_ENV).expect(K3S_IMAGES_ENV);
+    let images = tempfile::tempdir().expect("a temporary directory");
+    link_archives(images.path());
     // Not in the test's tmpfs, which is too small.
-    let scratch = tempfile::tempdir().expect("a temporary directory");
     let demo_files = tempfile::tempdir().expect("a temporary directory");
-    let archive = single_archive(k3s_images.as_ref(), scratch.path());
     let lab = Lab::new(&program_under_test());
     let home = lab.home(1);
     let before = Inventory::of(&home);
     let mut demo = Command::new(program_under_test());
     demo.args(["demo", "--break", "--k3s"]).arg(this_k3s());
-    demo.arg("--images").arg(archive);
+    demo.arg("--images").arg(images.path());
     demo.env("TMPDIR", demo_files.path());
     report.step(what, || {
         let outcome = Outcome::in_space(home.space(), &mut demo);
         println!("{}", outcome.text);
         assert_lacks(&outcome.assert(0, &[]).stderr, &["warning"]);
         let parts = [
+            "A pod in the home of sleepy requests http://web.guestbook/",
             "guestbook runs in the home of happy",
             "happy is offline",
             "grumpy# hepto-node volume failover guestbook --yes",
@@ -41,7 +40,9 @@ pub fn check(report: &mut Report) {
             .iter()
             .filter(|line| line.contains("Hello from"))
             .collect();
-        assert!(pages.len() == 2 && pages[0] == pages[1], "{pages:?}");
+        // The visitor's request, and those before and after the failover.
+        assert_eq!(pages, [pages[0]; 3]);
+        assert_eq!(outcome.stdout.matches(" Ready ").count(), 3);
         let last_step = lines.iter().find(|line| line.starts_with("6. "));
         assert_lacks(last_step.expect("the last step"), &["happy"]);
 
@@ -52,66 +53,11 @@ pub fn check(report: &mut Report) {
     });
 }
 
-/// Returns a release's archive from `directory`. A k3s built from source has none: then this merges
-/// the archives there with the tests' own, which has the pause image.
-fn single_archive(directory: &Path, scratch: &Path) -> PathBuf {
-    let entries = fs::read_dir(directory).expect("read the image directory");
-    let archives: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-    let is_release = |path: &&PathBuf| path.to_string_lossy().contains("k3s-airgap-images");
-    if let Some(release) = archives.iter().find(is_release) {
-        return release.clone();
+/// Links the archives of k3s's images into `directory`. A k3s built from source may lack the pause
+/// image, which the tests' own archive has.
+fn link_archives(directory: &Path) {
+    for archive in image_archives() {
+        let name = archive.file_name().expect("an archive has a name");
+        symlink(&archive, directory.join(name)).expect("link the archive");
     }
-    let merged = scratch.join("merged");
-    fs::create_dir(&merged).expect("create a directory");
-    let own = std::env::var_os(TEST_IMAGES_ENV).expect(TEST_IMAGES_ENV);
-    let mut images = Vec::new();
-    for archive in archives.into_iter().chain([own.into()]) {
-        stdout(
-            Command::new("tar")
-                .arg("-xf")
-                .arg(archive)
-                .current_dir(&merged),
-        )
-        .expect("extract");
-        images.extend(take_image_list(&merged));
-    }
-    fs::write(merged.join("manifest.json"), json!(images).to_string()).expect("write the list");
-    let archive = scratch.join("images.tar");
-    stdout(
-        Command::new("tar")
-            .arg("-cf")
-            .arg(&archive)
-            .arg(".")
-            .current_dir(&merged),
-    )
-    .expect("archive");
-    archive
-}
-
-/// Removes the index of an extracted Docker or OCI archive, and returns it in Docker's format.
-fn take_image_list(directory: &Path) -> Vec<Value> {
-    let take = |name: &str| -> Option<Value> {
-        let text = fs::read(directory.join(name)).ok()?;
-        fs::remove_file(directory.join(name)).ok()?;
-        serde_json::from_slice(&text).ok()
-    };
-    take("oci-layout");
-    let index = take("index.json");
-    if let Some(images) = take("manifest.json") {
-        return elements(&images).cloned().collect();
-    }
-    let blob = |descriptor: &Value| {
-        let digest = descriptor["digest"].as_str().expect("a digest");
-        format!("blobs/{}", digest.replace(':', "/"))
-    };
-    let convert = |descriptor: &Value| {
-        let manifest = take(&blob(descriptor)).expect("an image manifest");
-        json!({
-            "RepoTags": [descriptor["annotations"]["io.containerd.image.name"]],
-            "Config": blob(&manifest["config"]),
-            "Layers": elements(&manifest["layers"]).map(blob).collect::<Vec<_>>(),
-        })
-    };
-    let index = index.expect("a Docker or OCI archive");
-    elements(&index["manifests"]).map(convert).collect()
 }

@@ -79,7 +79,7 @@ pub fn check(report: &mut Report) {
     let mut world = World::new();
     if let Err(error) = catch_panic(|| world.set_up()) {
         report.check("setup", || Err(format!("{error:#}")));
-        world.save_logs(&output.join("setup"));
+        world.gitea.cluster.save_logs(&output.join("setup"));
         events = wait_for_resume(&output, &events);
     } else {
         report.record("three homes with Gitea", &seconds_since(start));
@@ -93,7 +93,7 @@ pub fn check(report: &mut Report) {
             }
             Err(error) => {
                 report.check(event.name, || Err(format!("{error:#}")));
-                world.save_logs(&output.join(event.name));
+                world.gitea.cluster.save_logs(&output.join(event.name));
                 events = wait_for_resume(&output, &events);
             }
         }

@@ -11,6 +11,7 @@ mod cases;
 mod certificates;
 mod check;
 mod cluster;
+mod conformance;
 mod cordon;
 mod coredns;
 mod damaged_files;
@@ -38,6 +39,7 @@ mod node;
 mod objects;
 mod offline;
 mod offline_copy;
+mod onboarding;
 mod one_address;
 mod owner;
 mod pod_check;
@@ -82,6 +84,12 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(2400);
 #[test]
 fn cluster_life() {
     report::run("The life of a cluster", life::TIMEOUT, life::check);
+}
+
+#[test]
+#[ignore = "make test-conformance"]
+fn conformance() {
+    report::run("Conformance", conformance::TIMEOUT, conformance::check);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::check::seconds_since;
 
 /// Directory for the rows of the report in `target/cluster-test*.md`. If it is unset, no rows are
 /// written.
-const RESULT_DIR_ENV: &str = "HEPTO_OUTPUT";
+pub const RESULT_DIR_ENV: &str = "HEPTO_OUTPUT";
 
 /// Selects the scenarios of a test; see [`selected_rows`].
 pub const ROWS_ENV: &str = "HEPTO_ROWS";

@@ -29,17 +29,26 @@ SOURCES = [source for prerequisite in BY_NAME.values() for source in prerequisit
 K3S = BY_NAME["k3s"].content
 # These are built, which takes minutes.
 BUILT = "released release-build synapse"
+SUITE_IMAGES = ["registry.k8s.io/e2e-test-images/agnhost:2.63.0", "registry.k8s.io/pause:3.10.2"]
+# The mirror lacks the last image, which no conformance test uses.
+SUITE_PROGRAM = f"#!/bin/sh\necho {' '.join(SUITE_IMAGES)} registry.k8s.io/e2e-test-images/perl:5.26\n".encode()
 
 
 def checksums_of(file: File) -> str:
     return str(Path(file.key).with_name(file.checksums))
 
 
+def content_of(member: Member) -> bytes:
+    return SUITE_PROGRAM if member.path.endswith("/e2e.test") else member.path.encode()
+
+
 def publish_all(mirror: LocalMirror) -> None:
     """Each file contains its own path. A lower layer of an image has outdated copies."""
+    for name in SUITE_IMAGES:
+        mirror.add_image(*name.split(":"), [tar({"shared": b""}), tar({"own": name.encode()})])
     members = [source for source in SOURCES if isinstance(source, Member)]
     for source in {*SOURCES, *(member.archive for member in members)}:
-        files = {member.path: member.path.encode() for member in members if member.archive == source}
+        files = {member.path: content_of(member) for member in members if member.archive == source}
         if isinstance(source, Image):
             mirror.add_image(source.repository, source.tag, [tar(dict.fromkeys(files, b"old")), tar(files), tar({"top": b""})])
         elif isinstance(source, File):
@@ -79,6 +88,7 @@ class PrerequisitesTest(unittest.TestCase):
 
     def test_filled_cache_serves_every_suite_offline_after_a_move(self) -> None:
         self.run_script("download", EXCLUDE=BUILT)
+        self.run_script("download-suite", "conformance")
         self.mirror.stop()
         self.cache = self.cache.rename(self.directory / "another cache")
         self.assertEqual(self.run_script("download", EXCLUDE=BUILT), "")
@@ -97,6 +107,24 @@ class PrerequisitesTest(unittest.TestCase):
         self.assertRegex(manifest["RepoTags"][0], r"^docker\.io/library/mariadb:\d")
         self.assertNotIn("HEPTO_CNPG", suites["soak"])
         self.assertIn("HEPTO_CNPG", self.resolve("soak", EXCLUDE=BUILT, MASTERS="3"))
+
+    def test_conformance_suite_matches_k3s_and_gets_only_its_own_images(self) -> None:
+        self.run_script("download", EXCLUDE=BUILT)
+        self.assertNotIn("kubernetes-test", " ".join(self.mirror.requests))
+        self.run_script("download-suite", "conformance")
+        kubernetes = read_versions({})["K3S"].split("+")[0]
+        self.assertIn(f"/release/{kubernetes}/kubernetes-test-linux-", " ".join(self.mirror.requests))
+        variables = self.resolve("conformance")
+        self.assertEqual({path.name for path in variables["HEPTO_CONFORMANCE"].iterdir()}, {"e2e.test", "ginkgo", "kubectl"})
+        [images] = variables["HEPTO_CONFORMANCE_IMAGES"].iterdir()
+        for name in SUITE_IMAGES:
+            command = ["skopeo", "copy", "--quiet", f"docker-archive:{images}:{name}", f"dir:{self.directory}/copy"]
+            subprocess.run(command, check=True)
+
+    def test_supplied_conformance_suite_is_not_downloaded(self) -> None:
+        own = dict.fromkeys(["HEPTO_K3S", "HEPTO_K3S_IMAGES", "HEPTO_CONFORMANCE", "HEPTO_CONFORMANCE_IMAGES"], "/")
+        self.run_script("download-suite", "conformance", **own)
+        self.assertEqual(self.mirror.requests, [])
 
     def test_wrong_or_missing_checksum_is_rejected(self) -> None:
         self.mirror.files[K3S.key] = b"corrupt"

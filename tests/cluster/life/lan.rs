@@ -5,7 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use anyhow::{Context, Result, ensure};
 use hepto_tests::enter;
 
-use super::world::{NODES, World, wait};
+use super::world::{World, wait};
+use crate::onboarding::NODES;
 
 const PORT: u16 = 8088;
 

@@ -2,10 +2,11 @@
 
 use anyhow::{Error, Result, ensure};
 
-use super::world::{NODES, World, printed_command, wait};
+use super::world::{World, printed_command, wait};
 use crate::gitea::FILES;
 use crate::node::data_dir;
 use crate::objects::kubectl;
+use crate::onboarding::NODES;
 use crate::terminal;
 
 fn other_nodes(world: &World) -> Vec<&'static str> {

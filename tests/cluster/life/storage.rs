@@ -5,7 +5,8 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use hepto_tests::{Disk, Families};
 
-use super::world::{NAMESPACE, NODES, World, wait};
+use super::world::{NAMESPACE, World, wait};
+use crate::onboarding::NODES;
 use crate::terminal;
 
 pub fn replace_disk(world: &mut World) -> Result<()> {

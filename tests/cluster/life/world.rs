@@ -1,27 +1,24 @@
 //! Three homes behind routers, set up by `create` and `join`: the master mars, venus with Gitea, and
-//! pluto. The machines have no systemd, so the test starts the nodes.
+//! pluto.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, ensure};
-use hepto_tests::{Families, Lan, Node};
+use hepto_tests::{Lan, Node};
 
 use super::client::Client;
 use crate::check::retry;
-use crate::cluster::{Cluster, install_images, ready_nodes, this_k3s};
+use crate::cluster::{Cluster, ready_nodes};
 use crate::gitea::Gitea;
-use crate::node::{self, generate_operator_key, k3s_log};
-use crate::terminal;
+use crate::node::{self, generate_operator_key};
+use crate::{onboarding, terminal};
 
-/// The nodes, in the order of [`World::lans`].
-pub const NODES: [&str; 3] = ["mars", "venus", "pluto"];
 /// Gitea's namespace.
 pub const NAMESPACE: &str = "forge";
+const BACKUP_SPACE: &str = "--backup-space=4G";
 const MAX_COMMANDS: usize = 3;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -39,13 +36,7 @@ impl World {
     /// Creates the networks.
     pub fn new() -> World {
         let cluster = Cluster::new(&[]);
-        cluster.lab.serve_dns_roots();
-        let lans = [1, 2, 3].map(|number| {
-            let mut lan = Lan::new(&cluster.lab, number, "192.168.1");
-            lan.open_ipv6();
-            lan.enable_upnp(&cluster.lab);
-            lan
-        });
+        let lans = onboarding::homes(&cluster.lab);
         World {
             client: Client::new(),
             gitea: Gitea {
@@ -63,27 +54,11 @@ impl World {
     pub fn set_up(&mut self) -> Result<()> {
         let key = generate_operator_key();
         let recipient = key.split('"').nth(1).context("no public key")?;
-        let k3s = format!("--k3s={}", this_k3s().display());
-        let options = [k3s.as_str(), "--backup-space=4G"];
-        let Cluster { lab, nodes, .. } = &mut self.gitea.cluster;
-        for (lan, name) in self.lans.iter().zip(NODES) {
-            let machine = lan.machine(lab, 2, Families::Both);
-            let outcome = if let Some(master) = nodes.first() {
-                let token = wait("the master invites", || {
-                    let outcome = master.run(&["invite", name]);
-                    ensure!(outcome.code == 0, outcome.text);
-                    Ok(outcome.token())
-                })?;
-                machine.join(&token, &options)
-            } else {
-                let options = [options, ["--snapshot-recipient", recipient]].concat();
-                machine.create(name, &options)
-            };
-            ensure!(outcome.code == 0, outcome.text);
-            println!("{}", outcome.text);
-            install_images(&machine.node(name));
-            nodes.push(machine.start(name));
-        }
+        let options = onboarding::Options {
+            create: &[BACKUP_SPACE, "--snapshot-recipient", recipient],
+            join: &[BACKUP_SPACE],
+        };
+        onboarding::create_and_join(&mut self.gitea.cluster, &self.lans, &options)?;
         self.wait_for_nodes()?;
         println!("installing Gitea");
         self.gitea.deploy("venus", "venus")?;
@@ -189,27 +164,6 @@ impl World {
             })?;
         }
         Ok(())
-    }
-
-    /// Saves each node's config, status and logs, and the state of the pods.
-    pub fn save_logs(&self, directory: &Path) {
-        fs::create_dir_all(directory).expect("create the directory");
-        for node in &self.gitea.cluster.nodes {
-            let config = fs::read_to_string(&node.config).unwrap_or_default();
-            let list = "get nodes,pods,pvc,events -A --output=wide --request-timeout=5s";
-            let objects = crate::objects::kubectl(node, list);
-            for (extension, text) in [
-                ("toml", config),
-                ("log", node.log()),
-                ("k3s.log", k3s_log(node)),
-                ("status", node.run(&["status", "--all"]).text),
-                ("objects", objects.unwrap_or_else(|error| error)),
-            ] {
-                let file = directory.join(format!("{}.{extension}", node.name()));
-                fs::write(file, text).expect("write the log");
-            }
-        }
-        println!("the logs are in {}", directory.display());
     }
 
     /// Stops the client and all nodes, the master last.
