@@ -18,12 +18,15 @@ const MAX_SIGNATURES: usize = 24;
 
 /// What a node knows besides its stored lists. Identities are in hex.
 pub struct Trust<'a> {
+    /// The cluster's name, which every signature covers.
     pub cluster: &'a str,
+    /// This node.
     pub own: &'a NodeName,
     /// The masters in its config file.
     pub configured: &'a [NodeName],
     /// The identities of the mesh's members.
     pub members: BTreeMap<NodeName, String>,
+    /// The identities whose signatures no longer count.
     pub revoked: BTreeSet<String>,
 }
 

@@ -6,7 +6,7 @@
 
 pub mod cli;
 mod commands;
-mod history;
+pub mod history;
 mod local;
 pub mod plan;
 mod requests;
