@@ -76,6 +76,7 @@ programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go zstd:zstd)
 has_rotating_disks() { [[ $kind == disks || ($kind == soak && ${DISKS:-} == rotating) ]]; }
 # This package has no program to look for.
 ! has_rotating_disks || [ -d /usr/include/fuse3 ] || programs+=(libfuse3-dev:libfuse3-dev)
+[ "$kind" != conformance ] || programs+=(docker-registry:docker-registry)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != soak ] || programs+=(pg_ctlcluster:postgresql git:git mke2fs:e2fsprogs)
 [[ ! $kind =~ ingress|soak ]] ||
