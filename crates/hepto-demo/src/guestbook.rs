@@ -8,9 +8,10 @@ use super::master::Master;
 pub const NAMESPACE: &str = "guestbook";
 /// The URL of its Service.
 pub const URL: &str = "http://web.guestbook/";
-/// The command with which the visitor's pod requests the page.
-pub const VISIT: [&str; 8] = [
-    "kubectl", "exec", "visitor", "--", "wget", "-qO-", "-T10", URL,
+/// The command with which the visitor's pod requests the page. Some builds of BusyBox crash on
+/// wget's own timeout option.
+pub const VISIT: [&str; 9] = [
+    "kubectl", "exec", "visitor", "--", "timeout", "10", "wget", "-qO-", URL,
 ];
 
 /// Creates the application, with its volume on `node`, and the visitor on `visitor_node`.
