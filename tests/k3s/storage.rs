@@ -111,8 +111,17 @@ fn killed_move_continues_and_the_old_copy_starts_only_on_request() {
                 code = "E-STORAGE-MOVED";
             }
             node.run(&["run"]).assert_fails(&[code]);
+            let other_run = File::open(staging.join("copy.verified/identity")).unwrap();
+            other_run.lock().unwrap();
+            run(&node, "move-storage", &new, &[]).assert_fails(&["E-MOVE-BUSY"]);
+            drop(other_run);
             run(&node, "move-storage", &new, &[]).assert(0, &["Finish the move"]);
         }
+        // Another run has renamed the copy, and is starting the node.
+        let other_run = File::open(new.join("mars/identity")).unwrap();
+        other_run.lock().unwrap();
+        run(&node, "move-storage", &new, &[]).assert_fails(&["E-MOVE-BUSY"]);
+        drop(other_run);
         node.run(&["uninstall", "--purge", "--dry-run"])
             .assert(0, &["storage1/mars (an old copy"]);
         run(&node, "move-storage", &old, &["--force"]).assert_fails(&["already exists"]);

@@ -7,7 +7,7 @@
 mod passes;
 mod staging;
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ use hepto_control::config_file::read_as_is;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::{self, RunRecord, relocation};
 use hepto_control::terminal::{expect_root, print};
-use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_sandbox::disk::{self, Mirror};
 use hepto_status::format::{bytes, duration, join};
 use toml::Table;
@@ -97,6 +97,7 @@ pub fn run(mut args: MoveStorageArgs) -> anyhow::Result<ExitCode> {
         storage,
     };
     if operation.is_copied() {
+        let _locks = operation.lock_both_copies()?;
         let step = format!(
             "Finish the move to {}, and start the node.",
             operation.storage.display()
@@ -113,6 +114,7 @@ pub fn run(mut args: MoveStorageArgs) -> anyhow::Result<ExitCode> {
         return Ok(code);
     }
     let stopped_at = operation.copy(size)?;
+    let _copy_lock = steps::lock_out_others(&operation.staging.verified())?;
     operation.finish(stopped_at)
 }
 
@@ -129,6 +131,21 @@ impl Move {
     fn is_copied(&self) -> bool {
         let is_marked = relocation::moved_to(&self.source).as_ref() == Some(&self.storage);
         self.is_configured() || (is_marked && self.staging.verified().exists())
+    }
+
+    /// Excludes other runs from the last steps, in which the config names either directory. The
+    /// lock of the new copy follows it through its rename.
+    fn lock_both_copies(&self) -> Result<Vec<File>, Diagnostic> {
+        let mut directories = vec![self.staging.verified(), self.destination()];
+        if !self.is_configured() {
+            directories.insert(0, self.source.clone());
+        }
+        let locks = directories.iter().map(|path| steps::lock_out_others(path));
+        // The new copy has only one of its names, and the old disk may be gone.
+        let is_absent = |error: &Diagnostic| error.code() == Code::E_ADOPT_STORAGE;
+        locks
+            .filter(|lock| !lock.as_ref().is_err_and(is_absent))
+            .collect()
     }
 
     fn copy_error(&self, error: io::Error) -> Diagnostic {
