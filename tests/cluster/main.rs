@@ -16,6 +16,7 @@ mod cordon;
 mod coredns;
 mod damaged_files;
 mod data_safety;
+mod defragmentation;
 mod demo;
 mod disk_full;
 mod disk_layouts;

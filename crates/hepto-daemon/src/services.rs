@@ -2,6 +2,7 @@
 
 mod config_saver;
 mod ddns;
+mod defragmenter;
 mod ingress;
 pub(crate) mod lan_access;
 pub mod logs;
@@ -19,6 +20,7 @@ use tokio::sync::oneshot;
 
 pub use self::config_saver::ConfigSaver;
 pub use self::ddns::Ddns;
+pub use self::defragmenter::Defragmenter;
 pub use self::ingress::Ingress;
 pub use self::lan_access::{LanMonitor, PublicAddresses};
 pub use self::logs::Logs;

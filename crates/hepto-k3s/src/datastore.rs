@@ -18,6 +18,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
+use crate::defragmentation::Usage;
 use crate::paths::{DATA_DIR, host_path};
 
 /// Maximum wait for a lock that k3s holds at startup, while it recovers or checkpoints the WAL.
@@ -343,13 +344,30 @@ fn backup(from: &Path, temp: &Path) -> rusqlite::Result<Connection> {
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let source = Connection::open_with_flags(from, flags)?;
     source.busy_timeout(BUSY_TIMEOUT)?;
-    let mut target = Connection::open_with_flags(temp, flags)?;
+    let target = match temp.to_str() {
+        // This too reads in one transaction, and it omits the free pages.
+        Some(name) if Usage::of_sqlite(&source)?.is_fragmented() => {
+            source.execute("VACUUM INTO ?1", [name])?;
+            Connection::open_with_flags(temp, flags)?
+        }
+        _ => {
+            let mut target = Connection::open_with_flags(temp, flags)?;
+            copy_pages(&source, &mut target)?;
+            target
+        }
+    };
+    // The copy inherits WAL mode from its source, but must be a single file.
+    target.pragma_update_and_check(None, "journal_mode", "delete", |_| Ok(()))?;
+    Ok(target)
+}
+
+fn copy_pages(source: &Connection, target: &mut Connection) -> rusqlite::Result<()> {
     let deadline = Instant::now() + BUSY_TIMEOUT;
-    let backup = Backup::new(&source, &mut target)?;
+    let backup = Backup::new(source, target)?;
     loop {
         // Copy all pages in one step, and so in one transaction. Writes by k3s cannot restart it.
         match backup.step(-1)? {
-            StepResult::Done => break,
+            StepResult::Done => return Ok(()),
             StepResult::Busy | StepResult::Locked if Instant::now() > deadline => {
                 let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
                 return Err(rusqlite::Error::SqliteFailure(busy, None));
@@ -357,10 +375,6 @@ fn backup(from: &Path, temp: &Path) -> rusqlite::Result<Connection> {
             _ => std::thread::sleep(BUSY_RETRY_INTERVAL),
         }
     }
-    drop(backup);
-    // The copy inherits WAL mode from its source, but must be a single file.
-    target.pragma_update_and_check(None, "journal_mode", "delete", |_| Ok(()))?;
-    Ok(target)
 }
 
 /// Syncs the temporary file and renames it to `to`. Returns its length.

@@ -1,6 +1,6 @@
 //! Size of a master's datastore, and etcd's quota.
 //!
-//! Compaction frees pages inside the file but never shrinks it. k3s shrinks it only at startup:
+//! A file with much live data is too large for [`crate::defragmentation`]. k3s shrinks it at startup:
 //! SQLite is vacuumed, and etcd is defragmented if 100 MB are free
 //! (`BootstrapDefragThresholdMegabytes` in its pkg/etcd). An etcd that reaches its quota rejects
 //! all writes until k3s restarts and clears the alarm.

@@ -17,7 +17,7 @@ use super::api_request::{self, Request, Response};
 use super::bolt::Database;
 use super::datastore::{Error, REVISION_BUMP, min_revision};
 use super::paths::{DATA_DIR, host_path};
-use super::{Role, api_target, config_files, ha};
+use super::{Role, api_target, config_files, defragmentation, ha};
 
 /// k3s's default snapshot directory, relative to its data directory. It is passed explicitly,
 /// because the owner may have configured another one.
@@ -58,6 +58,9 @@ pub fn save(directory: &Path, node: &str, token: &str, to: &Path) -> Result<u64,
     let dir = host_path(directory, DATA_DIR).join(SNAPSHOT_DIR);
     // Remove leftovers from a supervisor that was killed during a snapshot.
     remove_ours(&dir);
+    if let Err(error) = defragmentation::run(directory) {
+        tracing::debug!(%error, "the snapshot may contain etcd's free pages");
+    }
     let bind_address = config_files::last_bind_address(directory);
     let target = api_target::new(Role::Server, node.to_owned(), directory, bind_address);
     let operation_body = |operation: &str, name: &str| {

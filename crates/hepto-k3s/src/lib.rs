@@ -16,6 +16,7 @@ mod containerd;
 pub mod datastore;
 pub mod datastore_guard;
 pub mod datastore_size;
+pub mod defragmentation;
 pub mod etcd_snapshot;
 pub mod etcd_version;
 mod etcd_wal;

@@ -1,7 +1,9 @@
 //! The services of a running node. To add one, implement `hepto_service::Service` and list it here.
 
 use hepto_access::Administrators;
-use hepto_daemon::services::{ConfigSaver, Ddns, Ingress, LanMonitor, Logs, RateLimits, Services};
+use hepto_daemon::services::{
+    ConfigSaver, Ddns, Defragmenter, Ingress, LanMonitor, Logs, RateLimits, Services,
+};
 use hepto_daemon::{Features, eviction_thresholds};
 use hepto_diagnostic::Diagnostic;
 use hepto_master_snapshot::MasterSnapshots;
@@ -26,6 +28,7 @@ fn start(context: &Context, services: &mut Services) -> Result<(), Diagnostic> {
     services.add_optional(ConfigSaver::start(context));
     services.add(Logs::start(context));
     services.add(MasterRoles::start(context)?);
+    services.add_optional(Defragmenter::new(context));
     let snapshots = MasterSnapshots::start(context)?;
     services.master_snapshots = Some(snapshots.clone());
     services.add_with_section(snapshots, |snapshots, sections| {

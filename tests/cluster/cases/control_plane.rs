@@ -2,8 +2,8 @@
 
 use crate::report::run;
 use crate::{
-    TEST_TIMEOUT, admin, certificates, masters, masters_change, masters_reset, privileges,
-    reconcilers, server_settings,
+    TEST_TIMEOUT, admin, certificates, defragmentation, masters, masters_change, masters_reset,
+    privileges, reconcilers, server_settings,
 };
 
 #[test]
@@ -100,4 +100,18 @@ fn privileged_components_stay_on_masters() {
         TEST_TIMEOUT,
         privileges::check,
     );
+}
+
+#[test]
+fn sqlite_datastore_shrinks() {
+    run("SQLite shrinks", TEST_TIMEOUT, |report| {
+        defragmentation::check(&["mars"], report);
+    });
+}
+
+#[test]
+fn etcd_datastore_shrinks() {
+    run("etcd shrinks", TEST_TIMEOUT, |report| {
+        defragmentation::check(&["mars", "venus", "pluto"], report);
+    });
 }
