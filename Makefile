@@ -230,9 +230,8 @@ $(CARGO_DENY): | toolchain
 toolchain:
 	@scripts/toolchain.sh >/dev/null
 
-picture: toolchain build ## Regenerate docs/demo.svg (root); it downloads k3s, from a mirror with DEMO_ARGS="--mirror URL"
-	@scripts/picture.py docs/demo.svg 'make demo DEMO_ARGS="--k3s download --break"' \
-		target/debug/hepto-node demo --k3s download --break $(DEMO_ARGS)
+picture: toolchain build ## Regenerate docs/demo.svg (root); it gets k3s as make demo does
+	@scripts/picture.py docs/demo.svg 'make demo DEMO_ARGS=--break' scripts/demo.sh target/debug/hepto-node --break $(DEMO_ARGS)
 
 .PHONY: book
 book: ## Build the manual in both languages and check its links; open target/book/index.html
