@@ -51,8 +51,8 @@ impl Scope {
         };
         Some(format!(
             "{limit}: {cause}\n  \
-             To run pods, pass --auto with Internet access, or a k3s and the images of its release:\n  \
-             --k3s PATH --images ARCHIVE. `make demo` passes --auto, and the options in DEMO_ARGS=\"…\"."
+             To run pods, supply a k3s and the image archive of its release: --k3s PATH --images ARCHIVE\n  \
+             (`make demo` takes options in DEMO_ARGS). With Internet access, --auto downloads both."
         ))
     }
 }
