@@ -5,6 +5,7 @@
 //! WAL mode (<https://www.sqlite.org/backup.html>).
 
 pub mod changes;
+pub mod usage;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -18,7 +19,7 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use crate::defragmentation::Usage;
+use self::usage::Usage;
 use crate::paths::{DATA_DIR, host_path};
 
 /// Maximum wait for a lock that k3s holds at startup, while it recovers or checkpoints the WAL.

@@ -13,10 +13,9 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::api_request::{self, Request};
 use crate::api_target::{ETCD_GATEWAY, etcd_credentials};
+use crate::datastore::usage::{MIN_FREE_BYTES, Usage};
 use crate::{datastore, etcd_version, ha};
 
-/// An idle cluster frees and reuses a few megabytes between two compactions.
-const MIN_FREE_BYTES: u64 = 8 << 20;
 /// The datastore accepts no writes while its live data is rewritten. On a slow disk, this much
 /// takes seconds; leases must be renewed within ten.
 const MAX_LIVE_BYTES: u64 = 64 << 20;
@@ -24,39 +23,10 @@ const MAX_LIVE_BYTES: u64 = 64 << 20;
 const DISK_SPACE_FACTOR: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pages of a database file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
-    /// The size of all pages.
-    pub total_bytes: u64,
-    /// The size of those that are in use.
-    pub live_bytes: u64,
-}
-
-impl Usage {
-    pub(crate) fn of_sqlite(connection: &Connection) -> rusqlite::Result<Usage> {
-        let query = "SELECT page_count * page_size, (page_count - freelist_count) * page_size
-                     FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
-        connection.query_row(query, [], |row| {
-            Ok(Usage {
-                total_bytes: row.get::<_, i64>(0)?.unsigned_abs(),
-                live_bytes: row.get::<_, i64>(1)?.unsigned_abs(),
-            })
-        })
-    }
-
-    /// Whether at least half of the file is free. Then rewriting it costs less than the writes that
-    /// have caused that.
-    pub(crate) fn is_fragmented(self) -> bool {
-        let free_bytes = self.total_bytes.saturating_sub(self.live_bytes);
-        free_bytes >= self.live_bytes.max(MIN_FREE_BYTES)
-    }
-
-    fn allows_defragmentation(self, available_bytes: u64) -> bool {
-        self.is_fragmented()
-            && self.live_bytes <= MAX_LIVE_BYTES
-            && available_bytes >= DISK_SPACE_FACTOR * self.live_bytes
-    }
+fn is_allowed(usage: Usage, available_bytes: u64) -> bool {
+    usage.is_fragmented()
+        && usage.live_bytes <= MAX_LIVE_BYTES
+        && available_bytes >= DISK_SPACE_FACTOR * usage.live_bytes
 }
 
 /// Defragments the datastore of the master in `<storage>/<node>` if that is worthwhile and safe, and
@@ -88,7 +58,7 @@ fn vacuum(file: &Path, available_bytes: u64) -> rusqlite::Result<Option<Usage>> 
     let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     connection.busy_timeout(TIMEOUT)?;
     let usage = Usage::of_sqlite(&connection)?;
-    if !usage.allows_defragmentation(available_bytes) {
+    if !is_allowed(usage, available_bytes) {
         return Ok(None);
     }
     // A temporary file would put Secrets on another disk than the node's storage.
@@ -113,7 +83,7 @@ fn defragment_etcd(directory: &Path, available_bytes: u64) -> io::Result<Option<
         total_bytes: status.db_size.parse().map_err(io::Error::other)?,
         live_bytes: status.db_size_in_use.parse().map_err(io::Error::other)?,
     };
-    if !usage.allows_defragmentation(available_bytes) {
+    if !is_allowed(usage, available_bytes) {
         return Ok(None);
     }
     call_etcd::<IgnoredAny>(directory, "/v3/maintenance/defragment")?;
@@ -150,7 +120,7 @@ mod tests {
                 total_bytes: total * MIB,
                 live_bytes: live * MIB,
             };
-            usage.allows_defragmentation(available * MIB)
+            is_allowed(usage, available * MIB)
         };
         assert!(allows(226, 8, 32));
         assert!(allows(40, 20, 1000));
