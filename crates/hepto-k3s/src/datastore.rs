@@ -2,7 +2,7 @@
 //!
 //! Copying the database and the WAL as two files does not give a consistent state. So this uses
 //! SQLite's online backup, which reads all pages in one transaction and does not block writers in
-//! WAL mode (<https://www.sqlite.org/backup.html>).
+//! WAL mode (<https://www.sqlite.org/backup.html>). `VACUUM INTO` does the same for a fragmented file.
 
 pub mod changes;
 pub mod usage;
@@ -103,6 +103,11 @@ impl_error!(Error);
 /// Returns the host path of the datastore of the node in `<storage>/<node>`.
 pub fn path(directory: &Path) -> PathBuf {
     host_path(directory, &format!("{}/server/db/state.db", DATA_DIR))
+}
+
+/// Fails if the database has no WAL. Then k3s is stopped, and opening the database would create one.
+pub(crate) fn check_in_use(path: &Path) -> io::Result<()> {
+    with_suffix(path, "-wal").metadata().map(drop)
 }
 
 /// The reason why k3s cannot continue from a database.

@@ -6,7 +6,7 @@
 //! all writes until k3s restarts and clears the alarm.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s_settings::extra_args::component_setting;
@@ -31,12 +31,9 @@ impl DatastoreSize {
     /// Measures the datastore of the master in `<storage>/<node>`, whose `k3s.args` are `args`.
     /// Returns `None` if there is none yet.
     pub(crate) fn read(directory: &Path, args: &[String]) -> Option<DatastoreSize> {
-        let (file, quota_bytes) = if ha::has_etcd(directory) {
-            (etcd_version::database(directory), quota(args))
-        } else {
-            (datastore::path(directory), None)
-        };
-        let bytes = fs::metadata(file).ok()?.len();
+        let has_etcd = ha::has_etcd(directory);
+        let bytes = fs::metadata(file(directory, has_etcd)).ok()?.len();
+        let quota_bytes = if has_etcd { quota(args) } else { None };
         Some(DatastoreSize { bytes, quota_bytes })
     }
 
@@ -62,6 +59,15 @@ impl DatastoreSize {
             percent = NEARLY_FULL_PERCENT,
             quota
         ))
+    }
+}
+
+/// Returns the database file of the master in `<storage>/<node>`.
+pub(crate) fn file(directory: &Path, has_etcd: bool) -> PathBuf {
+    if has_etcd {
+        etcd_version::database(directory)
+    } else {
+        datastore::path(directory)
     }
 }
 

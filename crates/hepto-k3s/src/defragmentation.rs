@@ -14,7 +14,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::api_request::{self, Request};
 use crate::api_target::{ETCD_GATEWAY, etcd_credentials};
 use crate::datastore::usage::{MIN_FREE_BYTES, Usage};
-use crate::{datastore, etcd_version, ha};
+use crate::{datastore, datastore_size, ha};
 
 /// The datastore accepts no writes while its live data is rewritten. On a slow disk, this much
 /// takes seconds; leases must be renewed within ten.
@@ -36,11 +36,7 @@ fn is_allowed(usage: Usage, available_bytes: u64) -> bool {
 /// Fails if the datastore is busy or unavailable. Its content is unchanged.
 pub fn run(directory: &Path) -> io::Result<Option<Usage>> {
     let has_etcd = ha::has_etcd(directory);
-    let file = if has_etcd {
-        etcd_version::database(directory)
-    } else {
-        datastore::path(directory)
-    };
+    let file = datastore_size::file(directory, has_etcd);
     if !fs::metadata(&file).is_ok_and(|file| file.len() >= MIN_FREE_BYTES) {
         return Ok(None);
     }
@@ -49,8 +45,7 @@ pub fn run(directory: &Path) -> io::Result<Option<Usage>> {
     if has_etcd {
         return defragment_etcd(directory, available_bytes);
     }
-    // Without a WAL, k3s is stopped. Opening the database would create one.
-    file.with_extension("db-wal").metadata()?;
+    datastore::check_in_use(&file)?;
     vacuum(&file, available_bytes).map_err(io::Error::other)
 }
 

@@ -49,8 +49,7 @@ pub fn poll(
         return etcd::watch(directory, since, report);
     }
     let path = super::path(directory);
-    // Without a WAL, k3s is stopped. Opening the database would create one.
-    path.with_extension("db-wal").metadata()?;
+    super::check_in_use(&path)?;
     scan(&path, since, report).map_err(io::Error::other)
 }
 
