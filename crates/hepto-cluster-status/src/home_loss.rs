@@ -15,6 +15,7 @@ pub fn predict(lost: &[String], nodes: &[Node], inventory: &Inventory) -> Vec<Pr
     let (inside, outside) = nodes.iter().partition(|node| lost.contains(&node.name));
     let loss = Loss {
         lost,
+        nodes,
         inside,
         outside,
     };
@@ -65,6 +66,7 @@ fn list<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
 
 struct Loss<'a> {
     lost: &'a [String],
+    nodes: &'a [Node],
     inside: Vec<&'a Node>,
     outside: Vec<&'a Node>,
 }
@@ -75,9 +77,10 @@ impl Loss<'_> {
     }
 
     fn kubernetes(&self) -> Option<Diagnostic> {
-        let lost: Vec<_> = self.inside.iter().filter(|node| node.master).collect();
+        let is_voter = |node: &&&Node| node.is_voter(self.nodes);
+        let lost: Vec<_> = self.inside.iter().filter(is_voter).collect();
         let master = lost.first()?;
-        let others = || self.outside.iter().filter(|node| node.master);
+        let others = || self.outside.iter().filter(is_voter);
         if 2 * others().filter(|node| node.is_ready()).count() > lost.len() + others().count() {
             return Some(diagnostic!(I_LOSS_AUTOMATIC::quorum));
         }

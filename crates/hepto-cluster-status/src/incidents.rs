@@ -105,8 +105,10 @@ impl ClusterStatus {
     }
 
     fn control_plane(&self, lost: &[&str]) -> ControlPlane {
-        let masters: Vec<&Node> = self.nodes.iter().filter(|node| node.master).collect();
-        let online = masters.iter().filter(|node| node.is_online()).count();
+        let voters = self.nodes.iter().filter(|node| node.is_voter(&self.nodes));
+        let masters: Vec<&Node> = voters.collect();
+        let runs = |node: &&&Node| node.is_online() && !node.reports(|summary| summary.paused);
+        let online = masters.iter().filter(runs).count();
         match masters[..] {
             [only] if lost.contains(&only.name.as_str()) => ControlPlane::OnlyMaster,
             _ if 2 * online > masters.len() => ControlPlane::Available,

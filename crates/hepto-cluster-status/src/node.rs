@@ -48,6 +48,18 @@ pub enum NodeState {
 }
 
 impl Node {
+    /// Whether it counts towards the quorum among `nodes`: by etcd's member list if a master has
+    /// reported that, or else by its role.
+    pub fn is_voter(&self, nodes: &[Node]) -> bool {
+        let masters = nodes.iter().filter(|node| node.master);
+        let lists =
+            masters.filter_map(|node| Some((node, node.summary.as_ref()?.voters.as_ref()?)));
+        // A learner's copy may be far behind.
+        let lists = lists.filter(|(node, voters)| voters.contains(&node.name));
+        let best = lists.max_by_key(|(node, _)| (node.is_ready(), node.is_online()));
+        best.map_or(self.master, |(_, voters)| voters.contains(&self.name))
+    }
+
     /// Whether it responds, with any release.
     pub fn is_online(&self) -> bool {
         matches!(self.state, NodeState::Online | NodeState::OlderRelease)

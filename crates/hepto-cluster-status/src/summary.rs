@@ -32,6 +32,9 @@ pub struct Summary {
     pub ready: bool,
     /// Whether its owner has paused it.
     pub paused: bool,
+    /// On a member of etcd, the masters that have a vote.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub voters: Option<Vec<String>>,
     /// Whether the cluster's DNS names send visitors to it.
     pub ingress_active: bool,
     /// Whether it would take over those names.
@@ -104,6 +107,7 @@ impl Summary {
         let mut hasher = DefaultHasher::new();
         (&self.version, self.ready, self.paused, self.has_snapshot).hash(&mut hasher);
         (self.ingress_active, self.ingress_standby, self.failing_over).hash(&mut hasher);
+        self.voters.hash(&mut hasher);
         // These hints cause a notification.
         let sent = [Code::W_NOTIFY_SENDERS, Code::W_VOLUME_FAILED_OVER].map(|code| code.as_str());
         let is_urgent = |problem: &&Problem| !problem.hint || sent.contains(&&*problem.code);

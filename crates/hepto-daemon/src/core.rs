@@ -17,7 +17,7 @@ use hepto_net::{Event as NetworkEvent, ParentChange};
 use hepto_tunnel::PeerReport;
 use ipnet::IpNet;
 
-use crate::ha_state::{HaMasters, Member};
+use crate::ha_state::{HaMasters, Member, OwnDatastore, latest_served_reset};
 use crate::tunnel_peers::{Change, Peers};
 
 /// Limit on the notices kept for `status`, so that a hostile network cannot exhaust memory.
@@ -39,8 +39,8 @@ pub(super) enum Action {
         master_live: bool,
         /// At least one other node is reachable.
         has_peers: bool,
-        /// With HA: the cluster state, and the missing masters if there is no quorum.
-        cluster: Option<(Cluster, Option<String>)>,
+        /// With HA: the cluster state.
+        cluster: Option<Cluster>,
         /// Time of the latest cluster reset among the serving masters, or the epoch.
         reset_at: Timestamp,
     },
@@ -179,9 +179,8 @@ impl Core {
         }
     }
 
-    /// Handles the current state of the tunnel's peers. `reset_at` is the time of the last cluster
-    /// reset of this node's datastore, or the epoch.
-    pub fn on_sessions(&mut self, peers: &[PeerReport], reset_at: Timestamp) -> Vec<Action> {
+    /// Handles the current state of the tunnel's peers.
+    pub fn on_sessions(&mut self, peers: &[PeerReport], own: OwnDatastore) -> Vec<Action> {
         let session = |peer: &PeerReport| Session {
             public_key: peer.public_key,
             age: peer.last_handshake,
@@ -202,22 +201,15 @@ impl Core {
             .filter(is_live)
             .map(|member| member.name.clone())
             .collect();
-        let served_reset_at = self.latest_served_reset();
-        let cluster = self.ha.as_mut().map(|ha| {
-            let members = self.peers.members().map(|peer| Member {
-                name: &peer.name,
-                // A master that missed a later cluster reset must not be joined.
-                datastore: match peer.datastore {
-                    Datastore::Serving if peer.reset_at < served_reset_at.max(reset_at) => {
-                        Datastore::Member
-                    }
-                    datastore => datastore,
-                },
-                is_live: live.contains(&peer.public_key),
-            });
-            let members: Vec<Member<'_>> = members.collect();
-            (ha.cluster_state(&members), ha.missing_for_quorum(&members))
+        let members = self.peers.members().map(|peer| Member {
+            name: &peer.name,
+            datastore: peer.datastore,
+            reset_at: peer.reset_at,
+            is_live: live.contains(&peer.public_key),
         });
+        let members: Vec<Member<'_>> = members.collect();
+        let served_reset_at = latest_served_reset(&self.masters, &members);
+        let cluster = self.ha.as_mut().map(|ha| ha.cluster_state(&members, own));
         vec![
             Action::Workload {
                 master_live,
@@ -227,14 +219,6 @@ impl Core {
             },
             Action::Mesh(Update::Sessions(sessions)),
         ]
-    }
-
-    /// Time of the latest cluster reset among the reachable, serving masters, or the epoch.
-    fn latest_served_reset(&self) -> Timestamp {
-        let mut masters = self.other_masters();
-        masters.retain(|master| master.is_live && master.datastore == Datastore::Serving);
-        let served_reset_at = masters.iter().map(|master| master.reset_at);
-        served_reset_at.max().unwrap_or(Timestamp::EPOCH)
     }
 
     /// The current state of the other masters.
@@ -300,11 +284,16 @@ impl Core {
         members.map(|peer| (&peer.name, peer.public_key))
     }
 
-    /// Reachable masters that are etcd members but do not serve yet.
-    pub fn joining(&self) -> BTreeSet<NodeName> {
-        let mut masters = self.other_masters();
-        masters.retain(|master| master.is_live && master.datastore == Datastore::Member);
-        masters.into_iter().map(|master| master.name).collect()
+    /// All other nodes, as the services see them.
+    pub fn service_peers(&self) -> Vec<hepto_service::Peer> {
+        let peer = |peer: &Peer| hepto_service::Peer {
+            name: peer.name.clone(),
+            is_online: self.is_live(&peer.name),
+            overlay_ipv4: peer.overlay_v4,
+            overlay_ipv6: peer.overlay_v6,
+            datastore: peer.datastore,
+        };
+        self.peers.members().map(peer).collect()
     }
 
     /// Notices that need attention.

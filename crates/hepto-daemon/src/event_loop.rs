@@ -365,9 +365,9 @@ impl<'a> EventLoop<'a> {
                 } => {
                     workload.set_mesh_state(master_live, has_peers);
                     workload.set_served_reset_time(reset_at);
-                    if let Some((cluster, missing)) = cluster {
+                    if let Some(cluster) = cluster {
                         let cluster = self.gate_by_server_settings(cluster);
-                        self.parts.workload.set_cluster_state(cluster, missing);
+                        self.parts.workload.set_cluster_state(cluster);
                     }
                 }
                 Action::OverlayGone => {
@@ -385,8 +385,8 @@ impl<'a> EventLoop<'a> {
         if self.parts.workload.is_ready() {
             self.path_metrics.record(&peers, &self.rates);
         }
-        let reset_at = self.parts.workload.reset_at();
-        let actions = self.core.on_sessions(&peers, reset_at);
+        let own = self.parts.workload.own_datastore();
+        let actions = self.core.on_sessions(&peers, own);
         self.mesh_view.set_masters(self.core.master_endpoints());
         self.execute(actions).await;
     }
@@ -397,7 +397,11 @@ impl<'a> EventLoop<'a> {
             Job::Sessions => self.sync_sessions().await,
             Job::EndProbation => self.process.manager.release(),
             Job::ServerSettings => self.release_server_settings(),
-            Job::Maintenance => self.parts.workload.maintain(self.core.masters_online()),
+            Job::Maintenance => {
+                let workload = &mut self.parts.workload;
+                workload.finish_demotion(self.setup.config);
+                workload.maintain(self.core.masters_online());
+            }
             Job::Kubernetes => self.sync_kubernetes(),
             Job::Members => self.refresh_members(),
             Job::Limits => self.limits.poll(),

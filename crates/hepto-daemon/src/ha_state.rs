@@ -1,21 +1,35 @@
 //! Derives the state of an HA cluster from the members' records, without I/O. Only the first master
 //! may bootstrap the cluster, and it joins instead if any other node has etcd data.
 
+use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_config::Masters;
 use hepto_k3s::lifecycle::Cluster;
 use hepto_mesh::record::Datastore;
 
 /// This node's view of a member.
-pub(super) struct Member<'a> {
+pub struct Member<'a> {
+    /// Its name.
     pub name: &'a NodeName,
     /// As published in its record.
     pub datastore: Datastore,
+    /// Time of that datastore's last cluster reset, or the epoch.
+    pub reset_at: Timestamp,
+    /// It has a session with this node.
     pub is_live: bool,
 }
 
+/// What this node's own disk has.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct OwnDatastore {
+    /// Time of its last cluster reset, or the epoch.
+    pub reset_at: Timestamp,
+    /// It is still SQLite.
+    pub is_standalone: bool,
+}
+
 /// One node's view of the masters of an HA cluster.
-pub(super) struct HaMasters {
+pub struct HaMasters {
     own: NodeName,
     masters: Masters,
     /// The server to join through. It stays the same for as long as it serves.
@@ -33,12 +47,20 @@ impl HaMasters {
     }
 
     /// Derives the cluster state from the other members.
-    pub fn cluster_state(&mut self, members: &[Member<'_>]) -> Cluster {
-        let reports = |name: &NodeName, state: Datastore| {
-            let mut live = members.iter().filter(|member| member.is_live);
-            live.any(|member| member.name == name && member.datastore == state)
+    pub fn cluster_state(&mut self, members: &[Member<'_>], own: OwnDatastore) -> Cluster {
+        let latest_reset = latest_served_reset(&self.masters, members).max(own.reset_at);
+        let live = |name: &NodeName| {
+            let mut members = members.iter();
+            members.find(|member| member.is_live && member.name == name)
         };
-        let serves = |name: &&NodeName| reports(name, Datastore::Serving);
+        let is_empty =
+            |name: &NodeName| live(name).is_some_and(|member| member.datastore == Datastore::Empty);
+        // A master that missed a later cluster reset must not be joined.
+        let serves = |name: &&NodeName| {
+            live(name).is_some_and(|member| {
+                member.datastore == Datastore::Serving && member.reset_at >= latest_reset
+            })
+        };
         let server = self.server.as_ref().filter(serves);
         let server = server.or_else(|| self.masters.iter().find(serves));
         // A master that was removed from the config serves until it has left etcd.
@@ -48,11 +70,19 @@ impl HaMasters {
             return Cluster::Serving(server.clone());
         }
         // This includes former masters and unreachable ones.
-        let has_data = |member: &&Member<'_>| {
-            matches!(member.datastore, Datastore::Member | Datastore::Serving)
-        };
-        let holders = members.iter().filter(has_data).map(|member| member.name);
-        if let Some(holders) = join_names(holders) {
+        let holders = members
+            .iter()
+            .filter(|member| matches!(member.datastore, Datastore::Member | Datastore::Serving));
+        if own.is_standalone {
+            // Their records may be from before a takeover, and must not stop the only API server.
+            let current =
+                holders.filter(|member| member.is_live && self.masters.contains(member.name));
+            if let Some(holders) = join_names(current.map(|member| member.name)) {
+                return Cluster::Offline(format!(
+                    "{holders} to serve, where etcd has replaced this master's SQLite datastore"
+                ));
+            }
+        } else if let Some(holders) = join_names(holders.map(|member| member.name)) {
             return Cluster::Offline(format!(
                 "a working master: start {holders}, where the cluster's data is"
             ));
@@ -62,7 +92,7 @@ impl HaMasters {
             return Cluster::Pending(format!("{first}, the first master, to create the cluster"));
         }
         let others = self.masters.iter().filter(|name| **name != self.own);
-        match join_names(others.filter(|name| !reports(name, Datastore::Empty))) {
+        match join_names(others.filter(|name| !is_empty(name))) {
             None => Cluster::Absent,
             Some(missing) => Cluster::Pending(format!(
                 "{missing}: a cluster with several masters is created once all of them are \
@@ -70,21 +100,15 @@ impl HaMasters {
             )),
         }
     }
+}
 
-    /// Describes the missing masters if the reachable ones have no quorum.
-    pub fn missing_for_quorum(&self, members: &[Member<'_>]) -> Option<String> {
-        let is_online = |name: &&NodeName| {
-            let mut live = members.iter().filter(|member| member.is_live);
-            **name == self.own || live.any(|member| member.name == *name)
-        };
-        let online = self.masters.iter().filter(is_online).count();
-        let all = self.masters.iter().count();
-        let missing = join_names(self.masters.iter().filter(|name| !is_online(name)))?;
-        (online * 2 <= all).then(|| {
-            let needed = all / 2 + 1 - online;
-            format!("{needed} of {missing} must come back online")
-        })
-    }
+/// Returns the time of the latest cluster reset among the reachable, serving masters, or the epoch.
+pub fn latest_served_reset(masters: &Masters, members: &[Member<'_>]) -> Timestamp {
+    let serving = members.iter().filter(|member| {
+        member.is_live && member.datastore == Datastore::Serving && masters.contains(member.name)
+    });
+    let latest = serving.map(|member| member.reset_at).max();
+    latest.unwrap_or(Timestamp::EPOCH)
 }
 
 /// Joins names with commas. Returns `None` if there are none.
@@ -112,16 +136,25 @@ mod tests {
     }
 
     fn cluster_state(ha: &mut HaMasters, others: &[(&str, Datastore, bool)]) -> Cluster {
+        state_with(ha, others, OwnDatastore::default())
+    }
+
+    fn state_with(
+        ha: &mut HaMasters,
+        others: &[(&str, Datastore, bool)],
+        own: OwnDatastore,
+    ) -> Cluster {
         let names: Vec<NodeName> = others.iter().map(|(other, ..)| name(other)).collect();
         let members = names.iter().zip(others);
         let members: Vec<Member<'_>> = members
             .map(|(name, (_, datastore, is_live))| Member {
                 name,
                 datastore: *datastore,
+                reset_at: Timestamp::EPOCH,
                 is_live: *is_live,
             })
             .collect();
-        ha.cluster_state(&members)
+        ha.cluster_state(&members, own)
     }
 
     fn assert_waits_for(cluster: Cluster, expected: &str) {
@@ -156,31 +189,23 @@ mod tests {
     }
 
     #[test]
-    fn missing_masters_are_reported_without_quorum() {
-        let missing = |own: &str, online: &[&str]| {
-            let ha = view_of(own);
-            let online: Vec<NodeName> = online.iter().map(|online| name(online)).collect();
-            let members = online.iter().map(|name| Member {
-                name,
-                datastore: Datastore::Member,
-                is_live: true,
-            });
-            ha.missing_for_quorum(&members.collect::<Vec<_>>())
+    fn only_a_live_master_with_data_stops_a_sqlite_master() {
+        use Datastore::{Empty, Member, Serving};
+        let own = OwnDatastore {
+            is_standalone: true,
+            ..OwnDatastore::default()
         };
-        assert_eq!(missing("mars", &["venus"]), None);
-        let text = missing("mars", &["ceres"]).expect("one of three");
-        assert_eq!(text, "1 of venus, pluto must come back online");
-        let text = missing("ceres", &[]).expect("none of three");
-        assert_eq!(text, "2 of mars, venus, pluto must come back online");
-        assert_eq!(missing("ceres", &["mars", "pluto"]), None);
-    }
-
-    #[test]
-    fn half_of_the_masters_is_no_quorum() {
-        let masters = Masters::new(["mars", "venus"].map(name).into()).unwrap();
-        let ha = HaMasters::new(&name("mars"), &masters).unwrap();
-        let text = ha.missing_for_quorum(&[]).unwrap();
-        assert_eq!(text, "1 of venus must come back online");
+        let state = |pluto, ceres| {
+            let others = [("venus", Empty, true), pluto, ceres];
+            state_with(&mut view_of("mars"), &others, own)
+        };
+        for former in [("ceres", Serving, false), ("ceres", Member, true)] {
+            assert_eq!(state(("pluto", Empty, true), former), Cluster::Absent);
+            let offline = state(("pluto", Serving, false), former);
+            assert!(matches!(offline, Cluster::Pending(_)));
+            let live = state(("pluto", Member, true), former);
+            assert!(matches!(live, Cluster::Offline(_)));
+        }
     }
 
     #[test]

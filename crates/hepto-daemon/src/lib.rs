@@ -13,7 +13,7 @@ pub mod egress;
 mod event_loop;
 mod failure;
 mod features;
-mod ha_state;
+pub mod ha_state;
 mod homes;
 mod host;
 pub mod http_server;

@@ -9,31 +9,28 @@ mod disk_preparation;
 mod driver;
 mod external_addresses;
 mod k3s_status;
+mod master_role;
 mod pausing;
 mod quorum_recovery;
 mod settings;
 
-use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use hepto_base::Timestamp;
-use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_diagnostic::Diagnostic;
 use hepto_k3s as k3s;
 use hepto_k3s::acquire::{Acquisition, BinaryInfo, Store};
-use hepto_k3s::lifecycle::{Action, Cluster, Event, Timeouts};
+use hepto_k3s::lifecycle::{Action, Event, Timeouts};
 use hepto_k3s::upgrade::PersistedState;
-use hepto_k3s::{Lifecycle, State, Supervisor, cluster_reset, ha, unpacking};
+use hepto_k3s::{Lifecycle, Supervisor, cluster_reset, ha, unpacking};
 use hepto_kube::drain::{self, Initiator};
 use hepto_kube::{Enter, Kube, MeshView};
 use hepto_membership::replaced_key_check;
 use hepto_mesh::key_derivation::OverlayKey;
-use hepto_mesh::record::Datastore;
 use hepto_net::Netns;
 use hepto_sandbox as sandbox;
 use hepto_sandbox::Sandbox;
@@ -50,9 +47,6 @@ pub use self::settings::acquire_request;
 
 /// Grace period for stopping a sandbox that this process never adopted.
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// A master that missed a cluster reset may have missed its demotion too. It waits this long for
-/// the list of masters, because a rejoin would copy the current Secrets.
-const REJOIN_DELAY: Duration = Duration::from_secs(6);
 
 /// A shutdown in progress. It yields the teardown errors.
 type Shutdown = Pin<Box<dyn Future<Output = Vec<sandbox::Error>>>>;
@@ -338,27 +332,6 @@ impl Workload {
         self.lifecycle.handle(Instant::now(), event);
     }
 
-    /// Passes on the state of the HA cluster, and the masters that are missing for a quorum.
-    pub fn set_cluster_state(&mut self, cluster: Cluster, missing: Option<String>) {
-        let now = Instant::now();
-        self.lifecycle.handle(now, Event::Cluster(cluster));
-        self.lifecycle.handle(now, Event::MissingMasters(missing));
-    }
-
-    /// Passes on the time of the latest cluster reset among the serving masters, or the epoch.
-    pub fn set_served_reset_time(&mut self, reset_at: Timestamp) {
-        if self.lifecycle.is_ha_master() && self.is_member() && reset_at > self.reset_at() {
-            let since = self.reset_seen_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < REJOIN_DELAY {
-                return;
-            }
-        } else {
-            self.reset_seen_since = None;
-        }
-        let event = Event::ServedResetTime { reset_at };
-        self.lifecycle.handle(Instant::now(), event);
-    }
-
     /// The Kubernetes client, if there is one.
     pub fn kube(&self) -> Option<&Kube> {
         let supervised = self.supervisor.as_deref().map(Supervisor::kube);
@@ -391,34 +364,6 @@ impl Workload {
         if let Some(supervisor) = &mut self.supervisor {
             let event = supervisor.release_server_settings();
             self.handle_events(event);
-        }
-    }
-
-    /// Whether this node has joined or created an HA cluster.
-    pub fn is_member(&self) -> bool {
-        self.lifecycle.is_member()
-    }
-
-    /// On a master, promotes these etcd learners to voting members as soon as possible.
-    pub fn promote_learners(&mut self, joining: BTreeSet<NodeName>) {
-        if let Some(supervisor) = &mut self.supervisor {
-            supervisor.promote_learners(joining);
-        }
-    }
-
-    /// Time of the last cluster reset of this node's datastore, or the epoch.
-    pub fn reset_at(&self) -> Timestamp {
-        self.lifecycle.reset_at()
-    }
-
-    /// This node's datastore state. `Unknown` unless it is an HA master.
-    pub fn datastore(&self) -> Datastore {
-        match self.lifecycle.state() {
-            _ if !self.lifecycle.is_ha_master() => Datastore::Unknown,
-            State::Off => Datastore::Unknown,
-            _ if self.lifecycle.serves() => Datastore::Serving,
-            _ if self.lifecycle.holds_data() => Datastore::Member,
-            _ => Datastore::Empty,
         }
     }
 

@@ -3,9 +3,13 @@
 //! A database (format version 2, in the machine's byte order) is a B+tree of buckets, each another
 //! B+tree. Only its two meta pages have a checksum. Every function returns `None` for damage.
 
+mod writer;
+
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+pub use self::writer::Writer;
 
 const MAGIC: u32 = 0xED0C_DAED;
 /// Page id (8 bytes), flags (2), element count (2), overflow pages (4).

@@ -22,7 +22,7 @@ pub(crate) const RESET_TIME_FILE: &str = "refounded";
 pub(crate) const REQUEST_FILE: &str = "refounds";
 /// k3s creates this when a reset begins, and refuses another while it exists (`ResetFile` in its
 /// pkg/etcd).
-const RESET_FLAG: &str = "server/db/reset-flag";
+pub(crate) const RESET_FLAG: &str = "server/db/reset-flag";
 /// Relative to k3s's data directory.
 const DATASTORE_DIR: &str = "server/db";
 
@@ -57,10 +57,15 @@ pub(crate) fn begin(directory: &Path) -> Result<Option<String>, Error> {
 pub(crate) fn finish(directory: &Path) -> Result<Timestamp, Error> {
     let timestamp = read(directory, REQUEST_FILE)
         .unwrap_or_else(|| last_reset_at(directory) + Duration::from_secs(1));
-    write(directory, RESET_TIME_FILE, timestamp)?;
-    remove(&etcd_snapshot::restore_path(directory))?;
+    record(directory, timestamp)?;
     ConfigDir::open(host_path(directory, CONFIG_DIR))?.remove(REQUEST_FILE)?;
     Ok(timestamp)
+}
+
+/// Stores the time of a completed reset, and removes the snapshot that it has restored.
+pub(crate) fn record(directory: &Path, timestamp: Timestamp) -> Result<(), Error> {
+    write(directory, RESET_TIME_FILE, timestamp)?;
+    remove(&etcd_snapshot::restore_path(directory))
 }
 
 /// Records that k3s is about to join a cluster that was reset at `joined`. A master's older

@@ -72,7 +72,7 @@ pub(crate) fn file(directory: &Path, has_etcd: bool) -> PathBuf {
 }
 
 /// Parses the quota as etcd does: 0 is the default, and a negative number disables it.
-fn quota(args: &[String]) -> Option<u64> {
+pub(crate) fn quota(args: &[String]) -> Option<u64> {
     let configured = component_setting(args, "etcd-arg", "quota-backend-bytes");
     match configured.and_then(|text| text.parse::<i64>().ok()) {
         None | Some(0) => Some(DEFAULT_QUOTA_BYTES),

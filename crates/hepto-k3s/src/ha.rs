@@ -1,6 +1,6 @@
 //! High availability (HA): a cluster with several masters, whose datastore is etcd.
 //!
-//! This module handles the state on disk. [`hepto_kube::ha`] coordinates the running masters.
+//! This module handles the state on disk. `hepto-masters` changes etcd's members.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -8,17 +8,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::ha::{Datastore, LocalMember};
 
 use super::argument::Join;
 use super::config_files::{CREATED_BY_HEPTO_MARKER, ConfigDir};
 use super::lifecycle::Membership;
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
-use super::{Error, config_files, datastore};
+use super::{Error, config_files, datastore, migration};
 use crate::Role;
 
 /// etcd's directory, relative to k3s's data directory.
-const ETCD_DIR: &str = "server/db/etcd";
+pub(crate) const ETCD_DIR: &str = "server/db/etcd";
 /// k3s treats etcd as initialized if this exists (`IsInitialized` in its pkg/etcd).
 pub(crate) const WAL_DIR: &str = "server/db/etcd/member/wal";
 /// An agent receives this certificate when it joins.
@@ -49,21 +48,8 @@ pub fn role(directory: &Path, wanted: Role) -> Role {
     }
 }
 
-/// Returns the access to the files in `directory` that a master needs to leave etcd.
-pub(crate) fn local_datastore(directory: &Path) -> Datastore {
-    let read = directory.to_owned();
-    let written = directory.to_owned();
-    Datastore {
-        member: Box::new(move || LocalMember {
-            name: member_name(&read),
-            is_removed: is_removed(&read),
-        }),
-        record_left: Box::new(move || Ok(record_left(&written)?)),
-    }
-}
-
 /// Returns whether the local etcd knows that this member was removed.
-fn is_removed(directory: &Path) -> bool {
+pub fn is_removed(directory: &Path) -> bool {
     data(directory, TOMBSTONE).exists()
 }
 
@@ -82,16 +68,20 @@ pub(crate) fn member_name(directory: &Path) -> String {
     name.trim().to_owned()
 }
 
-/// Records that this master has left etcd.
-fn record_left(directory: &Path) -> Result<(), Error> {
+/// Records that this master has left etcd, so that it becomes an agent.
+///
+/// # Errors
+/// Fails if the marker cannot be written.
+pub fn record_left(directory: &Path) -> Result<(), Error> {
     ConfigDir::open(etc(directory))?.write(LEFT_MARKER, b"")
 }
 
 /// Moves a former master's server data aside, so that k3s starts as an agent, and joins from
-/// scratch if it becomes a master again. Returns the new path, or `None` without etcd data.
+/// scratch if it becomes a master again. Returns the new path, or `None` if there is none.
+/// A SQLite datastore stays, because no other master is known to have its data.
 pub(crate) fn set_aside(directory: &Path) -> Result<Option<PathBuf>, Error> {
     let server = data(directory, SERVER_DIR);
-    if !has_etcd(directory) {
+    if !has_server_data(directory) {
         return Ok(None);
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -106,6 +96,12 @@ pub(crate) fn set_aside(directory: &Path) -> Result<Option<PathBuf>, Error> {
     etc.remove(BOOTSTRAP_MARKER)?;
     etc.remove(LEFT_MARKER)?;
     Ok(Some(aside))
+}
+
+/// Returns whether the node has the files of an etcd member, if only its keys.
+pub(crate) fn has_server_data(directory: &Path) -> bool {
+    let has_keys = data(directory, SERVER_DIR).join("tls").exists();
+    has_etcd(directory) || has_keys && !has_sqlite(directory)
 }
 
 /// Refuses to start a leaving master that was already removed from etcd. k3s would rejoin, or
@@ -139,8 +135,8 @@ pub fn membership(directory: &Path, role: Role) -> Membership {
         Role::Agent if data(directory, AGENT_CERTIFICATE).exists() => Membership::Joined,
         Role::Agent => Membership::None,
         Role::Server if has_etcd(directory) => Membership::Joined,
-        Role::Server if is_bootstrapping(directory) => Membership::Bootstrapping,
         Role::Server if has_sqlite(directory) => Membership::Standalone,
+        Role::Server if is_bootstrapping(directory) => Membership::Bootstrapping,
         Role::Server => Membership::None,
     }
 }
@@ -163,11 +159,6 @@ pub(crate) fn record_bootstrap(directory: &Path, join: &Join) -> Result<(), Erro
     if etc(directory).join(LEFT_MARKER).exists() {
         // The node became a master again before its k3s ran as an agent.
         set_aside(directory)?;
-    }
-    if is_partially_migrated(directory) {
-        // k3s would treat the partial data as complete.
-        let partial = data(directory, ETCD_DIR);
-        fs::remove_dir_all(&partial).map_err(|error| Error::file("remove", &partial, error))?;
     }
     let etc = ConfigDir::open(etc(directory))?;
     match (join, has_etcd(directory)) {
@@ -206,16 +197,11 @@ pub fn check_datastore(
 
 /// Returns whether k3s has complete etcd data.
 pub fn has_etcd(directory: &Path) -> bool {
-    data(directory, WAL_DIR).is_dir() && !is_partially_migrated(directory)
+    data(directory, WAL_DIR).is_dir() && !migration::is_pending(directory)
 }
 
-/// Returns whether the migration from SQLite to etcd was interrupted. k3s renames the SQLite file
-/// when it completes.
-fn is_partially_migrated(directory: &Path) -> bool {
-    is_bootstrapping(directory) && has_sqlite(directory) && data(directory, WAL_DIR).is_dir()
-}
-
-fn has_sqlite(directory: &Path) -> bool {
+/// Returns whether there is a SQLite datastore.
+pub fn has_sqlite(directory: &Path) -> bool {
     datastore::path(directory).exists()
 }
 
@@ -258,20 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_migration_is_restarted() {
-        let directory = node_with_dir("server/db/state.db");
-        let path = directory.path();
-        let membership_of = || membership(path, Role::Server);
-        assert_eq!(membership_of(), Membership::Standalone);
-        record_bootstrap(path, &Join::Bootstrap).expect("write marker");
-        fs::create_dir_all(data(path, WAL_DIR)).expect("create partial datastore");
-        assert_eq!(membership_of(), Membership::Bootstrapping);
-        record_bootstrap(path, &Join::Bootstrap).expect("write marker");
-        assert!(!data(path, ETCD_DIR).exists());
-        // k3s completes the migration.
-        fs::create_dir_all(data(path, WAL_DIR)).expect("a datastore");
-        fs::remove_dir_all(data(path, "server/db/state.db")).expect("remove SQLite file");
-        assert_eq!(membership_of(), Membership::Joined);
+    fn keys_of_a_master_that_lost_its_data_are_set_aside_but_sqlite_is_not() {
+        let node = node_with_dir("server/tls");
+        let sqlite = datastore::path(node.path());
+        fs::create_dir_all(&sqlite).expect("a datastore");
+        assert_eq!(set_aside(node.path()).expect("nothing to do"), None);
+        fs::remove_dir(sqlite).expect("lose it");
+        let aside = set_aside(node.path()).expect("moved").expect("a new path");
+        assert!(aside.join("tls").exists());
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub mod datastore;
 pub mod datastore_guard;
 pub mod datastore_size;
 pub mod defragmentation;
+pub mod etcd_members;
 pub mod etcd_snapshot;
 pub mod etcd_version;
 mod etcd_wal;
@@ -25,6 +26,7 @@ pub mod ha;
 mod host_arguments;
 mod last_logged_error;
 pub mod lifecycle;
+pub mod migration;
 pub mod new_keys;
 mod no_proxy;
 mod path_overrides;
@@ -53,7 +55,6 @@ pub use self::repair::request_image_reset;
 pub use self::settings::{Secret, Settings};
 pub use self::supervisor::{
     Report, Started, Supervisor, cluster_unavailable, ha_conversion_pending, master_unreachable,
-    quorum_lost,
 };
 
 /// Program ID of k3s in the sandbox.

@@ -78,6 +78,8 @@ pub struct Lifecycle {
     join: Join,
     /// Serializes restarts across masters.
     restart_lock: LockState,
+    /// The reason for a restart that waits until this new master can join.
+    deferred_restart: Option<String>,
     stage: Stage,
     /// Time of the last state change.
     since: Instant,
@@ -108,6 +110,7 @@ impl Lifecycle {
             unpack_requested: false,
             join: Join::Implicit,
             restart_lock: LockState::NotNeeded,
+            deferred_restart: None,
             upgrade: Upgrade::new(persisted, timeouts.upgrade),
             timeouts,
             stage: Stage::Off,
@@ -157,14 +160,11 @@ impl Lifecycle {
                 has_peers,
             } => self.mesh.update(master_live, has_peers, now),
             Event::Cluster(cluster) => self.on_cluster_report(now, cluster),
-            Event::MissingMasters(missing) => {
-                if let Some(ha) = &mut self.mesh.ha {
-                    ha.set_missing(missing, now);
-                }
-            }
             Event::ServedResetTime { reset_at } => self.on_served_reset_time(now, reset_at),
             Event::ResetRequested => self.on_reset_requested(now),
             Event::ResetCompleted { timestamp } => self.on_reset_completed(timestamp),
+            Event::MigrationPrepared(result) => self.on_migration_prepared(result),
+            Event::Removed => self.on_removed(now),
             Event::Joined => self.joined(),
             Event::Restart(reason) => self.restart(now, Some(reason)),
             Event::RestartLockAcquired => self.on_restart_lock_acquired(now),
@@ -305,6 +305,7 @@ impl Lifecycle {
             && let Some(plan) = self.next()
         {
             self.stage = Stage::Spawn;
+            self.discard_migration();
             self.actions.push_back(Action::Disk(plan));
         }
     }

@@ -36,15 +36,23 @@ pub fn integer(mut encoded: &[u8]) -> Option<u64> {
 }
 
 /// Encodes a string or a nested message. A message is the concatenation of its fields.
-pub fn encode_field(number: usize, value: &[u8]) -> Vec<u8> {
+pub fn encode_field(number: u64, value: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::new();
     push_varint(&mut encoded, number << 3 | 2);
-    push_varint(&mut encoded, value.len());
+    push_varint(&mut encoded, value.len() as u64);
     encoded.extend_from_slice(value);
     encoded
 }
 
-fn push_varint(output: &mut Vec<u8>, mut value: usize) {
+/// Encodes an unsigned integer.
+pub fn encode_integer(number: u64, value: u64) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    push_varint(&mut encoded, number << 3);
+    push_varint(&mut encoded, value);
+    encoded
+}
+
+fn push_varint(output: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         output.push(value as u8 | 0x80);
         value >>= 7;

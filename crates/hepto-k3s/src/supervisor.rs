@@ -24,9 +24,7 @@ use tokio::sync::watch;
 
 use self::coordination::Coordinator;
 use self::diagnostics::recent_exit_reason;
-pub use self::diagnostics::{
-    cluster_unavailable, ha_conversion_pending, master_unreachable, quorum_lost,
-};
+pub use self::diagnostics::{cluster_unavailable, ha_conversion_pending, master_unreachable};
 use self::preflight::Preflight;
 use self::probe::Probe;
 use self::scheduled_restart::Monitor;
@@ -39,7 +37,7 @@ use super::upgrade::Attempt;
 use super::version::KubernetesVersion;
 use super::{
     Error, LOG_PATH, PROGRAM_ID, Role, Secret, Settings, api_target, cluster_reset, config_files,
-    exit_reason, ha, last_logged_error,
+    exit_reason, ha, last_logged_error, migration,
 };
 
 /// Maximum wait for a running init process to replay the state of its programs. A slower one is
@@ -176,9 +174,6 @@ impl Supervisor {
             settings: settings_digest,
             changed,
         };
-        if is_leaving {
-            supervisor.start_leaving();
-        }
         Ok(Started {
             supervisor,
             replayed,
@@ -204,9 +199,9 @@ impl Supervisor {
 
     /// Persists the upgrade state and updates the coordination tasks. Call it before every action
     /// and after the last one, so that a later supervisor can interpret what it finds.
-    pub fn persist_and_sync(&mut self, lifecycle: &Lifecycle) -> Option<Event> {
+    pub fn persist_and_sync(&mut self, lifecycle: &Lifecycle) {
         self.save(lifecycle);
-        self.sync_coordinator(lifecycle)
+        self.sync_coordinator(lifecycle);
     }
 
     /// Sends SIGTERM to k3s, or SIGKILL with `kill`. Cancel-safe.
@@ -238,7 +233,7 @@ impl Supervisor {
                 self.probe = None;
                 vec![event]
             }
-            done = start::disk_done(disk_work) => self.on_disk(done).into_iter().collect(),
+            done = start::disk_done(disk_work) => self.on_disk(done),
             event = self.coordinator.recv() => event.into_iter().collect(),
         }
     }
@@ -378,7 +373,12 @@ impl Supervisor {
         {
             return None;
         }
-        match cluster_reset::finish(directory) {
+        let finished = if migration::is_pending(directory) {
+            migration::commit(directory)
+        } else {
+            cluster_reset::finish(directory)
+        };
+        match finished {
             Ok(timestamp) => {
                 tracing::info!("cluster reset complete: starting k3s as the only master");
                 Some(timestamp)

@@ -3,6 +3,7 @@
 mod backup_offer;
 mod colocation;
 mod coredns;
+pub mod former_masters;
 mod homes;
 mod lost_nodes;
 mod path_labels;
@@ -21,6 +22,7 @@ pub async fn run(context: &Context) {
         // On the leader.
         reconciler::run::<homes::Homes>(context),
         reconciler::run::<removed_nodes::RemovedNodes>(context),
+        reconciler::run::<former_masters::FormerMasters>(context),
         reconciler::run::<coredns::CoreDns>(context),
         reconciler::run::<service_lb::ServiceLbCleanup>(context),
         reconciler::run::<colocation::Colocation>(context),

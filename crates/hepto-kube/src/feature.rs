@@ -8,7 +8,7 @@ pub use crate::client::{Body, Https, Transport, full_body};
 pub use crate::client::{FIELD_MANAGER, SYSTEM_NAMESPACE, delete_params, local_client};
 pub use crate::context::{Change, Context};
 pub use crate::error::{CONFLICT, NOT_FOUND, TOO_MANY_REQUESTS, tolerate};
-pub use crate::node::{CONTROL_PLANE_LABEL, NodeExt};
+pub use crate::node::{CONTROL_PLANE_LABEL, ETCD_LABEL, NodeExt};
 pub use crate::pod::has_finished;
 pub use crate::reconciler::{Outcome, Reconciler, Requeue, run};
 pub use crate::state::{SharedState, State};

@@ -1,17 +1,14 @@
-//! Coordination of the masters of a highly available cluster: restarts (`restart_lock`), removal of
-//! a master (`leaving`), and promotion of a joining one (`learner`). An agent's upgrade waits for
-//! the masters (`version_skew`).
+//! Coordination of the masters of a highly available cluster: etcd's members (`etcd`) and restarts
+//! (`restart_lock`). An agent's upgrade waits for the masters (`version_skew`).
 //!
-//! These decisions can cost the quorum, so they read from the API servers and never from the cache.
+//! These decisions can cost the quorum, so they read from etcd and the API servers, and never from
+//! the cache.
 
-pub(crate) mod learner;
-pub(crate) mod leaving;
+mod etcd;
 mod masters;
-mod member;
-mod offline;
 pub(crate) mod restart_lock;
 pub(crate) mod version_skew;
 
-pub use self::leaving::{Datastore, LocalMember, Progress};
-pub use self::offline::remove_offline_member;
+pub use self::etcd::{EtcdClient, EtcdMember};
 pub use self::restart_lock::LockStatus;
+pub use crate::controllers::former_masters::demotion_patch;

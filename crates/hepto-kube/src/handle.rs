@@ -13,17 +13,17 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::client::{self, Https, Route};
+use crate::client::Https;
 use crate::context::Context;
 use crate::drain::{self, Drained, Initiator};
-use crate::ha::{Datastore, LockStatus, Progress, learner, leaving, restart_lock, version_skew};
+use crate::ha::{EtcdClient, LockStatus, restart_lock, version_skew};
 use crate::spawner::Spawner;
 use crate::state::SharedState;
 use crate::storage::{Offer, Storage};
 use crate::task::Updates;
 use crate::{
-    Credentials, K3sState, MeshView, Report, Target, Task, api_server_selection, controllers,
-    election, node_cache, pod_cidr, startup_heartbeat,
+    K3sState, MeshView, Report, Target, Task, api_server_selection, controllers, election,
+    node_cache, pod_cidr, startup_heartbeat,
 };
 
 /// Moves the calling thread permanently into the node's network namespace.
@@ -92,6 +92,12 @@ impl Kube {
     pub fn set_volume_offer(&self, offer: Offer) {
         let state = &self.context.state;
         state.set(|state| &mut state.backup_offer, Some(offer));
+    }
+
+    /// Publishes the nodes that are etcd members, or `None` while etcd has no quorum.
+    pub fn set_etcd_members(&self, members: Option<BTreeSet<NodeName>>) {
+        let state = &self.context.state;
+        state.set(|state| &mut state.etcd_members, members);
     }
 
     /// Starts a [feature](crate::feature) with its `initial` state, unless one with that type of
@@ -168,8 +174,8 @@ impl Kube {
     }
 
     /// On a master, acquires the restart lock and holds it until the task is dropped.
-    pub fn lock_restart(&self) -> Task<LockStatus> {
-        self.spawn(restart_lock::run)
+    pub fn lock_restart(&self, etcd: EtcdClient) -> Task<LockStatus> {
+        self.spawn(|context, updates| restart_lock::run(context, etcd, updates))
     }
 
     /// On an agent, waits until no responding master is older than Kubernetes 1.`minor`. The
@@ -180,24 +186,6 @@ impl Kube {
     ) -> Task<LockStatus> {
         self.spawn(|context, updates| async move {
             version_skew::run(context, minor.await, updates).await;
-        })
-    }
-
-    /// Removes this master from etcd as soon as that is safe.
-    pub fn leave_etcd(&self, datastore: Datastore) -> Task<Progress> {
-        self.spawn(|context, updates| leaving::run(context, datastore, updates))
-    }
-
-    /// Promotes the etcd learners among `joining`, through etcd's JSON gateway.
-    pub fn promote_learners(
-        &self,
-        joining: BTreeSet<NodeName>,
-        gateway: SocketAddr,
-        credentials: Credentials,
-    ) -> Task<()> {
-        self.spawn(|_, updates| async move {
-            let etcd = client::new(Https::new(credentials), Route::Fixed(vec![gateway]));
-            updates.until_cancelled(learner::run(&etcd, &joining)).await;
         })
     }
 

@@ -12,6 +12,8 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 pub const ASSIGNED_ZONE_ANNOTATION: &str = "hepto-node/zone";
 /// k3s sets this on each server (`setNodeLabelsAndAnnotations` in its pkg/server). A kubelet cannot.
 pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// k3s sets this on each etcd member (`registerMetadataHandlers` in its pkg/etcd).
+pub const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
 
 /// Extends [`Node`].
 pub trait NodeExt {

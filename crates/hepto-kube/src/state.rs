@@ -1,9 +1,10 @@
 //! The state that all jobs read and wait on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::Diagnostic;
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
@@ -27,6 +28,8 @@ pub struct State {
     pub(crate) is_service_lb_disabled: bool,
     /// `None` until the caller has set it.
     pub(crate) backup_offer: Option<Offer>,
+    /// The nodes that are etcd members. `None` while that is not known for certain.
+    pub(crate) etcd_members: Option<BTreeSet<NodeName>>,
     /// The state of each feature, by its type.
     pub(crate) features: http::Extensions,
     pub(crate) view: MeshView,
@@ -144,6 +147,7 @@ impl SharedState {
             k3s_stops: 0,
             is_service_lb_disabled: false,
             backup_offer: None,
+            etcd_members: None,
             features: http::Extensions::new(),
             view,
             endpoint: None,

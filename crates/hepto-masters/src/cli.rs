@@ -2,6 +2,7 @@
 
 pub mod accept;
 pub mod handover;
+pub mod recover;
 pub mod roles;
 pub mod session;
 

@@ -4,29 +4,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use hepto_base::name::NodeName;
 use hepto_config::master_state::{ListedMaster, MasterList};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_k3s::api_target;
+use hepto_k3s::{api_target, migration};
 use hepto_kube::JsonClient;
-use hepto_rpc::{Error, Request};
 use hepto_service::{MeshReport, Responder, View};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::history;
 use crate::local::Local;
-use crate::plan::{Peer, Survey};
-use crate::requests::{Deliver, Exchange, QueryRole};
+use crate::observation::{self, Attempts};
+use crate::requests::{Deliver, Exchange};
+use crate::survey::Survey;
 
 /// The name under which the node receives a [`Command`].
 pub const SERVICE_NAME: &str = "masters";
 const API_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node that reloads briefly looks like one of an earlier release.
-const QUERY_RETRIES: usize = 5;
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -38,11 +35,6 @@ pub enum Command {
     /// Sends the grant to a node.
     Deliver(NodeName),
     Propose(Proposal),
-    /// Removes former masters from etcd, except those in this list. Returns one that is still a
-    /// member.
-    RemoveOffline {
-        except: Vec<NodeName>,
-    },
 }
 
 /// A new list, which only `arbiter` receives. That master adopts the first list of each version, so
@@ -86,19 +78,7 @@ pub fn run(
                 responder.respond(propose(&local, proposal, &identities).await)
             });
         }
-        Command::RemoveOffline { except } => {
-            runtime.spawn(async move { responder.respond(remove_offline(&local, &except).await) });
-        }
     }
-}
-
-pub async fn call<R: Request>(
-    local: &Local,
-    node: &str,
-    request: &R,
-) -> Result<R::Response, Error> {
-    let route = local.members.route(node)?;
-    route.call(request).await
 }
 
 async fn survey(
@@ -106,35 +86,21 @@ async fn survey(
     peers: Vec<hepto_service::Peer>,
     k3s_versions: BTreeMap<String, String>,
 ) -> Survey {
-    let queries = peers.into_iter().map(|peer| async move {
-        let state = if peer.is_online {
-            query(local, &peer.name).await
-        } else {
-            Peer::Offline
-        };
-        (peer.name, state)
-    });
-    let mut nodes: BTreeMap<_, _> = join_all(queries).await.into_iter().collect();
-    let state = local.report();
-    let masters = state.listed.clone();
-    nodes.insert(local.name.clone(), Peer::Online(Box::new(state)));
+    observation::refresh_etcd(local, &peers).await;
+    let mut own = local.report();
+    // During a migration, the datastore belongs to that.
+    let may_migrate = own.listed.len() == 1 || own.migration_error.is_some();
+    if own.is_master && own.has_sqlite && own.is_ready && may_migrate && own.obstacle.is_none() {
+        let directory = local.directory.clone();
+        let args = local.k3s_args.clone();
+        let checked = spawn_blocking(move || migration::check(&directory, &args)).await;
+        own.obstacle = checked.ok().and_then(Result::err);
+    }
+    let survey = observation::survey(local, own, &peers, Attempts::Several).await;
     Survey {
-        own: local.name.clone(),
-        masters,
-        nodes,
         k3s_versions,
+        ..survey
     }
-}
-
-async fn query(local: &Local, node: &str) -> Peer {
-    for _ in 0..QUERY_RETRIES {
-        match call(local, node, &QueryRole {}).await {
-            Ok(state) => return Peer::Online(Box::new(state)),
-            Err(Error::Io(_) | Error::UnknownNode(_)) => return Peer::Offline,
-            Err(_) => sleep(RETRY_INTERVAL).await,
-        }
-    }
-    Peer::OldRelease
 }
 
 async fn deliver(local: &Local, node: &NodeName) -> Result<(), Diagnostic> {
@@ -145,7 +111,7 @@ async fn deliver(local: &Local, node: &NodeName) -> Result<(), Diagnostic> {
             masters = local.running.join(" or ")
         ));
     };
-    let response = call(local, node, &Deliver { grant }).await;
+    let response = local.call(node, &Deliver { grant }).await;
     response.map_err(|error| diagnostic!(E_MASTERS_REQUEST, node, error))?
 }
 
@@ -198,30 +164,12 @@ async fn propose(
         });
     }
     lists.push(list);
-    match call(local, &proposal.arbiter, &Exchange { lists }).await {
+    match local.call(&proposal.arbiter, &Exchange { lists }).await {
         Ok(_) => Ok(()),
         Err(error) => Err(diagnostic!(
             E_MASTERS_REQUEST,
             node = proposal.arbiter,
             error
         )),
-    }
-}
-
-async fn remove_offline(
-    local: &Local,
-    except: &[NodeName],
-) -> Result<Option<NodeName>, Diagnostic> {
-    let mut former = local.report().former;
-    former.retain(|name| !except.contains(name));
-    let client = api(local)?;
-    match timeout(
-        API_TIMEOUT,
-        hepto_kube::ha::remove_offline_member(&client, &former),
-    )
-    .await
-    {
-        Ok(Ok(member)) => Ok(member),
-        _ => Err(no_api(local)),
     }
 }

@@ -1,9 +1,9 @@
-//! This node's role: its stored state, its owner's consent and the grant.
+//! This node's role: its stored state, its owner's consent, the grant, and what it has observed.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
+use std::time::Instant;
 
 use hepto_base::StateFile;
 use hepto_base::name::{ClusterName, NodeName};
@@ -11,15 +11,19 @@ use hepto_base::sync::lock;
 use hepto_config::master_state::{self, Grant, MasterList, MasterState};
 use hepto_config::{ClusterSecret, Config, FirewallMode, MIN_MASTER_MEMORY};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_k3s::{Role, ha};
+use hepto_k3s::{Role, datastore_guard, etcd_members, ha};
 use hepto_k3s_settings::role_args;
 use hepto_k3s_settings::server_settings::ServerSettings;
+use hepto_kube::ha::EtcdClient;
 use hepto_mesh::identity::Identity;
 use hepto_mesh::key_derivation::{AgentKey, ClusterKey};
-use hepto_service::{Context, MeshReport};
+use hepto_rpc::Request;
+use hepto_service::{Context, MeshReport, View};
 
 use crate::history::Trust;
-use crate::plan::NodeState;
+use crate::plan;
+use crate::reconcile::Reconciler;
+use crate::survey::{Etcd, NodeState};
 
 /// Shared by the service, its request handlers and its commands.
 pub struct Local {
@@ -32,7 +36,16 @@ pub struct Local {
     pub running: Vec<NodeName>,
     /// What a master gives to new ones.
     pub own_grant: Option<Grant>,
-    pub is_ready: AtomicBool,
+    /// The effective `k3s.args`.
+    pub k3s_args: Vec<String>,
+    /// The last observed members.
+    pub etcd: Mutex<Option<Etcd>>,
+    pub reconciler: Mutex<Reconciler>,
+    /// Why the node cannot record that it has left etcd.
+    pub leave_error: Mutex<Option<Diagnostic>>,
+    workload: Mutex<Workload>,
+    /// Only a member needs one.
+    etcd_client: OnceLock<EtcdClient>,
     /// Why the node does not follow the latest list.
     pub error: Mutex<Option<Diagnostic>>,
     /// Equal to the file.
@@ -46,6 +59,14 @@ pub struct Local {
     obstacle: Option<Diagnostic>,
 }
 
+/// What the last [`View`] had about k3s.
+#[derive(Clone, Default)]
+struct Workload {
+    is_ready: bool,
+    is_paused: bool,
+    migration_failure: Option<Diagnostic>,
+}
+
 impl Local {
     pub fn new(context: &Context) -> Result<Local, Diagnostic> {
         let config = context.config;
@@ -55,6 +76,7 @@ impl Local {
             ClusterSecret::Master(key) => key.agent(&config.cluster.name),
             ClusterSecret::Agent(key) => key.clone(),
         });
+        let stored = etcd_members::stored(&config.node_directory());
         Ok(Local {
             cluster: config.cluster.name.clone(),
             name: config.node.name.clone(),
@@ -63,7 +85,12 @@ impl Local {
             members: context.requests.members().clone(),
             running: config.cluster.masters.iter().cloned().collect(),
             own_grant: grant_of(config),
-            is_ready: AtomicBool::new(false),
+            k3s_args: config.k3s.iter().flat_map(|k3s| k3s.args.clone()).collect(),
+            etcd: Mutex::new(Etcd::describe(&stored, &[])),
+            reconciler: Mutex::default(),
+            leave_error: Mutex::default(),
+            workload: Mutex::default(),
+            etcd_client: OnceLock::new(),
             error: Mutex::default(),
             state: Mutex::new(MasterState::read(&config.node_directory())?),
             configured: master_state::configured_masters(&table),
@@ -72,6 +99,40 @@ impl Local {
             agent_key,
             obstacle: obstacle(config),
         })
+    }
+
+    pub fn observe(&self, view: &View) {
+        *lock(&self.workload) = Workload {
+            is_ready: view.is_k3s_ready,
+            is_paused: view.is_paused,
+            migration_failure: view.migration_failure.cloned(),
+        };
+    }
+
+    /// Sends a request to another node.
+    pub async fn call<R: Request>(
+        &self,
+        node: &str,
+        request: &R,
+    ) -> Result<R::Response, hepto_rpc::Error> {
+        self.members.route(node)?.call(request).await
+    }
+
+    /// Call it on the services' runtime.
+    pub fn etcd_client(&self) -> &EtcdClient {
+        self.etcd_client
+            .get_or_init(|| etcd_members::client(&self.directory))
+    }
+
+    /// Whether the node has etcd data, and has not left.
+    pub fn has_etcd(&self) -> bool {
+        ha::role(&self.directory, Role::Agent) == Role::Server
+    }
+
+    /// Returns why this master serves from SQLite, although there are several.
+    pub fn migration_error(&self) -> Option<Diagnostic> {
+        let cause = lock(&self.workload).migration_failure.clone()?;
+        Some(plan::reverted_migration(&cause, &self.name, &self.running))
     }
 
     /// Changes the state, unless it cannot be stored.
@@ -139,10 +200,14 @@ impl Local {
 
     pub fn report(&self) -> NodeState {
         let state = lock(&self.state).clone();
+        let workload = lock(&self.workload).clone();
+        let has_etcd = self.has_etcd();
+        let has_sqlite = ha::has_sqlite(&self.directory) && !has_etcd;
         let obstacle = if self.is_master() {
             ha::check_datastore(&self.directory, Role::Server, 3, true)
         } else {
-            self.obstacle.clone()
+            let leftover = || diagnostic!(E_MASTERS_CANDIDATE::datastore, node = self.name);
+            self.obstacle.clone().or_else(|| has_sqlite.then(leftover))
         };
         let current = state.current(&self.configured);
         let listed = current.map_or_else(|| self.configured.clone(), MasterList::names);
@@ -157,14 +222,21 @@ impl Local {
             former,
             running: self.running.clone(),
             is_master: self.is_master(),
-            is_ready: self.is_ready.load(Ordering::Relaxed),
-            has_etcd: ha::has_etcd(&self.directory),
+            is_ready: workload.is_ready,
+            is_paused: workload.is_paused,
+            has_been_ready: datastore_guard::has_been_ready(&self.directory),
+            has_etcd,
+            has_sqlite,
+            is_removed: ha::is_removed(&self.directory),
+            etcd: lock(&self.etcd).clone().filter(|_| has_etcd),
             has_consent: state.has_consent,
             has_grant: state.grant.is_some(),
             takes_snapshots: self.recipient.is_some(),
             unshared_flags: role_args::unshared_server_flags(&self.args),
             obstacle,
             error: lock(&self.error).clone(),
+            migration_error: self.migration_error(),
+            quorum_loss: lock(&self.reconciler).quorum_loss(Instant::now()),
         }
     }
 
@@ -216,7 +288,7 @@ impl Local {
             let state = lock(&self.state);
             state.grant.is_some() && !state.has_consent
         };
-        if is_unwanted && !self.is_master() && !ha::has_etcd(&self.directory) {
+        if is_unwanted && !self.is_master() && !self.has_etcd() {
             self.update(|state| state.grant = None)?;
         }
         Ok(())

@@ -1,84 +1,14 @@
 //! Whether a change of masters is safe, what it does, and when it is complete. Does no I/O.
 
-use std::collections::BTreeMap;
-
 use hepto_base::name::NodeName;
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_k3s_settings::KubernetesVersion;
-use serde::{Deserialize, Serialize};
 
 use crate::history::MAX_LIST_LEN;
-
-/// The cluster as one node sees it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Survey {
-    /// That node.
-    pub own: NodeName,
-    /// Its latest list.
-    pub masters: Vec<NodeName>,
-    /// Every member, including `own`.
-    pub nodes: BTreeMap<NodeName, Peer>,
-    /// The k3s versions that the kubelets have reported.
-    pub k3s_versions: BTreeMap<String, String>,
-}
-
-/// The result of querying a member.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Peer {
-    /// It has responded.
-    Online(Box<NodeState>),
-    /// It is unreachable.
-    Offline,
-    /// Its release takes the masters only from its config.
-    OldRelease,
-}
-
-/// What a node reports about its role.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct NodeState {
-    /// The version of its latest list.
-    pub version: u64,
-    /// The masters in that list.
-    pub listed: Vec<NodeName>,
-    /// The masters with which it runs. They follow `listed` after a reload.
-    pub running: Vec<NodeName>,
-    /// The nodes that only earlier lists have.
-    pub former: Vec<NodeName>,
-    /// Whether it is in `running`.
-    pub is_master: bool,
-    /// Whether its k3s is ready, possibly still in the previous role.
-    pub is_ready: bool,
-    /// Whether it has etcd data.
-    pub has_etcd: bool,
-    /// Whether its owner has run `master accept`.
-    pub has_consent: bool,
-    /// Whether it has received the cluster key.
-    pub has_grant: bool,
-    /// Whether it has a `snapshot.recipient`.
-    pub takes_snapshots: bool,
-    /// Its server flags that a new master does not inherit.
-    pub unshared_flags: Vec<String>,
-    /// Why it cannot become a master or, if it is one, have others.
-    pub obstacle: Option<Diagnostic>,
-    /// Why it cannot follow the latest list.
-    pub error: Option<Diagnostic>,
-}
+use crate::quorum;
+use crate::survey::{Etcd, NodeState, Survey, select};
 
 impl Survey {
-    /// Returns the state of a node that has responded.
-    pub fn state(&self, node: &NodeName) -> Option<&NodeState> {
-        match self.nodes.get(node)? {
-            Peer::Online(state) => Some(state),
-            Peer::Offline | Peer::OldRelease => None,
-        }
-    }
-
-    /// Whether the node has responded, and meets the condition.
-    pub fn reports(&self, node: &NodeName, condition: impl FnOnce(&NodeState) -> bool) -> bool {
-        self.state(node).is_some_and(condition)
-    }
-
     /// Returns the nodes of `masters` that need the cluster key, or have not yet reloaded with it.
     pub(crate) fn candidates(&self, masters: &[NodeName]) -> Vec<NodeName> {
         select(masters, |name| {
@@ -92,34 +22,13 @@ impl Survey {
             && masters.len() > 1
             && self.reports(&self.own, |state| !state.has_etcd)
     }
-
-    fn serves(&self, node: &NodeName) -> bool {
-        // Only the first master can have the data in SQLite.
-        let is_first = self.masters.first() == Some(node);
-        self.reports(node, |state| {
-            state.is_master && state.is_ready && (state.has_etcd || is_first)
-        })
-    }
-}
-
-pub(crate) fn select<'a>(
-    names: impl IntoIterator<Item = &'a NodeName>,
-    keep: impl Fn(&NodeName) -> bool,
-) -> Vec<NodeName> {
-    names
-        .into_iter()
-        .filter(|name| keep(name))
-        .cloned()
-        .collect()
 }
 
 /// Checks that the cluster can change to `masters`, or continue that change.
 pub fn check(survey: &Survey, masters: &[NodeName]) -> Result<(), Diagnostic> {
     if survey.masters != masters {
         check_quorum(survey, masters)?;
-        let outdated = select(survey.nodes.keys(), |name| {
-            matches!(survey.nodes[name], Peer::OldRelease)
-        });
+        let outdated = select(survey.nodes.keys(), |name| survey.is_old_release(name));
         if !outdated.is_empty() {
             return Err(diagnostic!(
                 E_MASTERS_OLD_RELEASE,
@@ -129,6 +38,10 @@ pub fn check(survey: &Survey, masters: &[NodeName]) -> Result<(), Diagnostic> {
         for node in masters.iter().filter(|name| !survey.masters.contains(name)) {
             check_candidate(survey, node)?;
         }
+    } else if let Some(own) = survey.state(&survey.own)
+        && let Some(obstacle) = own.migration_error.as_ref().and(own.obstacle.as_ref())
+    {
+        return Err(reverted_migration(obstacle, &survey.own, masters));
     }
     let mut missing = survey.candidates(masters);
     missing.retain(|name| !survey.reports(name, |state| state.has_consent));
@@ -141,7 +54,8 @@ pub fn check(survey: &Survey, masters: &[NodeName]) -> Result<(), Diagnostic> {
     Ok(())
 }
 
-/// Every remaining master must serve, because each restarts during the change.
+/// Every remaining master must serve, because each may restart. Only the removal of masters that do
+/// not serve is always safe, so that is the fix.
 fn check_quorum(survey: &Survey, masters: &[NodeName]) -> Result<(), Diagnostic> {
     let node = &survey.own;
     if !survey.masters.contains(node) {
@@ -162,10 +76,15 @@ fn check_quorum(survey: &Survey, masters: &[NodeName]) -> Result<(), Diagnostic>
         return Err(diagnostic!(E_MASTERS_COUNT::none));
     }
     if !survey.serves(node) {
-        return Err(diagnostic!(E_MASTERS_QUORUM::no_api, node));
+        let error = diagnostic!(E_MASTERS_QUORUM::no_api, node);
+        return Err(quorum::with_next_step(error, survey));
+    }
+    let removed = select(&survey.masters, |name| !masters.contains(name));
+    if remaining == masters && !removed.iter().any(|name| survey.serves(name)) {
+        return Ok(());
     }
     let unavailable = select(&remaining, |name| {
-        !survey.serves(name) && !matches!(survey.nodes.get(name), Some(Peer::OldRelease))
+        !survey.serves(name) && !survey.is_old_release(name)
     });
     if !unavailable.is_empty() {
         return Err(diagnostic!(
@@ -184,7 +103,8 @@ fn check_candidate(survey: &Survey, node: &NodeName) -> Result<(), Diagnostic> {
     if let Some(obstacle) = obstacle(&survey.own).or_else(|| obstacle(node)) {
         return Err(obstacle);
     }
-    if !survey.reports(node, |state| state.is_ready) {
+    // One that is still leaving would stop a master with SQLite.
+    if !survey.reports(node, |state| state.is_ready && !state.has_etcd) {
         return Err(diagnostic!(E_MASTERS_CANDIDATE::not_ready, node));
     }
     let minor = |version: &str| KubernetesVersion::parse(version)?.minor();
@@ -200,6 +120,31 @@ fn check_candidate(survey: &Survey, node: &NodeName) -> Result<(), Diagnostic> {
         ));
     }
     Ok(())
+}
+
+/// Describes a migration that `master` has given up for this `cause`.
+pub(crate) fn reverted_migration(
+    cause: &Diagnostic,
+    master: &NodeName,
+    masters: &[NodeName],
+) -> Diagnostic {
+    let remedy = cause.fix_text().cloned();
+    diagnostic!(
+        E_MASTERS_MIGRATION::reverted,
+        node = master,
+        cause = cause.message_text(),
+        remedy = remedy.unwrap_or_else(|| text!(k3s_check_log)),
+        candidates = select(masters, |name| name != master).join(" ")
+    )
+}
+
+/// Fails once the first master serves from SQLite again.
+pub(crate) fn check_migration(survey: &Survey) -> Result<(), Diagnostic> {
+    let first = survey.masters.first().and_then(|node| survey.state(node));
+    let reverted = first.filter(|state| state.is_ready && state.running == survey.masters);
+    reverted
+        .and_then(|state| state.migration_error.clone())
+        .map_or(Ok(()), Err)
 }
 
 /// Describes the change to `masters`, one sentence each.
@@ -226,6 +171,9 @@ pub fn describe(survey: &Survey, masters: &[NodeName]) -> Vec<String> {
         } else {
             format!("{own} migrates from SQLite to etcd permanently, WITHOUT a snapshot: it has no snapshot.recipient.")
         });
+    }
+    if !added.is_empty() && survey.masters.len() == 1 && masters.len() > 2 {
+        lines.push("The masters join one at a time. While there are two, the outage of EITHER stops the API; if that one never returns, run `hepto-node master recover` on the other.".into());
     }
     if !added.is_empty() && !state.unshared_flags.is_empty() {
         lines.push(format!(
@@ -260,33 +208,93 @@ pub(crate) fn pending(start: &Survey, now: &Survey, masters: &[NodeName]) -> Vec
     let mut steps = Vec::new();
     let others = select(start.nodes.keys(), |name| !masters.contains(name));
     for node in masters.iter().chain(&others) {
-        let is_listed = masters.contains(node);
-        let is_leaving =
-            !is_listed && start.reports(node, |state| state.is_master || state.has_etcd);
-        let is_involved = is_listed || is_leaving;
-        let step = match now.state(node) {
-            None if is_leaving => "does not respond (if it stays offline, run this command again)",
-            None if is_listed => "does not respond",
-            None => continue,
-            // An agent that cannot follow is reported at the end.
-            Some(state) if !is_involved && state.error.is_some() => continue,
-            Some(NodeState {
-                error: Some(error),
-                running,
-                ..
-            }) if running != masters => {
-                steps.push(format!("{node} reports: {}", error.message()));
-                continue;
-            }
-            Some(state) if state.running != masters => "reloads",
-            Some(state) if is_listed && masters.len() > 1 && !state.has_etcd => "joins etcd",
-            Some(state) if is_leaving && state.has_etcd => "leaves etcd",
-            Some(state) if is_involved && !state.is_ready => "starts k3s",
-            Some(_) => continue,
+        let step = if masters.contains(node) {
+            step_of_master(start, now, node, masters)
+        } else {
+            step_of_agent(start, now, node, masters)
         };
-        steps.push(format!("{node} {step}"));
+        steps.extend(step.map(|step| format!("{node} {step}")));
+    }
+    // Every master has its own copy of the list, which may be some seconds old.
+    let lists = now.states().filter_map(|(node, state)| {
+        let is_source = masters.contains(node) || *node == now.own;
+        state
+            .etcd
+            .as_ref()
+            .filter(|etcd| etcd.has_quorum && is_source)
+    });
+    let differences = lists.map(|etcd| differences(etcd, masters));
+    steps.extend(differences.max_by_key(Vec::len).unwrap_or_default());
+    steps
+}
+
+fn differences(etcd: &Etcd, masters: &[NodeName]) -> Vec<String> {
+    let joining = masters.iter().filter(|node| !etcd.has_voter(node));
+    let mut steps: Vec<_> = joining.map(|node| format!("{node} has no vote")).collect();
+    for member in &etcd.members {
+        match &member.node {
+            Some(node) if masters.contains(node) => {}
+            Some(node) => steps.push(format!("etcd removes {node}")),
+            None => steps.push("etcd removes a member that never started".into()),
+        }
     }
     steps
+}
+
+fn step_of_master(
+    start: &Survey,
+    now: &Survey,
+    node: &NodeName,
+    masters: &[NodeName],
+) -> Option<String> {
+    // A voter that was already down is no part of this change, as long as others serve.
+    let had_vote = start
+        .current_etcd()
+        .is_some_and(|etcd| etcd.has_voter(node));
+    let is_down = |survey: &Survey| !survey.reports(node, |state| !state.is_paused);
+    let is_served = masters.iter().any(|node| now.serves(node));
+    if had_vote && is_down(start) && is_down(now) && is_served {
+        return None;
+    }
+    let step = match now.state(node) {
+        None => "does not respond",
+        Some(state) if state.running != masters => return Some(reload_step(state)),
+        Some(state) if state.is_paused => "is paused",
+        Some(state) if masters.len() > 1 && state.has_sqlite => "migrates to etcd",
+        Some(state) if masters.len() > 1 && !state.has_etcd => "joins etcd",
+        Some(_) if !now.serves(node) => "starts k3s",
+        Some(_) => return None,
+    };
+    Some(step.into())
+}
+
+/// A demoted master that is offline or broken does not delay the change.
+fn step_of_agent(
+    start: &Survey,
+    now: &Survey,
+    node: &NodeName,
+    masters: &[NodeName],
+) -> Option<String> {
+    let state = now.state(node)?;
+    let was_working = start.reports(node, |state| {
+        state.is_ready && (state.is_master || state.has_etcd)
+    });
+    let step = match state {
+        // An agent that cannot follow is reported at the end.
+        NodeState { error: Some(_), .. } if !state.is_in_quorum() => return None,
+        _ if state.running != masters => return Some(reload_step(state)),
+        _ if state.has_etcd => "leaves etcd",
+        _ if was_working && !state.is_ready && !state.is_paused => "starts k3s",
+        _ => return None,
+    };
+    Some(step.into())
+}
+
+fn reload_step(state: &NodeState) -> String {
+    match &state.error {
+        Some(error) => format!("reports: {}", error.message()),
+        None => "reloads".into(),
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use hepto_diagnostic::Diagnostic;
 use hepto_rpc::{Request, access};
 use serde::{Deserialize, Serialize};
 
-use crate::plan::NodeState;
+use crate::survey::NodeState;
 
 /// Offers the sender's lists. The response has the receiver's, from before it verifies them.
 #[derive(Serialize, Deserialize)]

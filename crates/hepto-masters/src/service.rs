@@ -1,8 +1,7 @@
-//! Replicates the lists of masters, and reloads the node when its list changes.
+//! Replicates the lists of masters, reloads the node when its list changes, and runs the controller.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,6 +18,7 @@ use serde_json::Value;
 use tokio::runtime::Handle;
 
 use crate::commands::{self, SERVICE_NAME};
+use crate::controller::Controller;
 use crate::history::Outcome;
 use crate::local::Local;
 use crate::requests::{Deliver, Exchange, QueryRole};
@@ -72,7 +72,8 @@ pub struct MasterRoles {
     replication: Arc<Mutex<Replication>>,
     runtime: Handle,
     run_directory: PathBuf,
-    has_k3s: bool,
+    /// `None` without k3s.
+    controller: Option<Controller>,
     /// The result of each peer's last offer.
     outcomes: BTreeMap<NodeName, Outcome>,
     reload_attempts: u32,
@@ -82,12 +83,15 @@ pub struct MasterRoles {
 impl MasterRoles {
     /// Loads the state, and serves the other nodes.
     pub fn start(context: &Context) -> Result<MasterRoles, Diagnostic> {
+        let local = Arc::new(Local::new(context)?);
+        let runtime = context.runtime.handle().clone();
+        let has_k3s = context.config.k3s.is_some();
         let service = MasterRoles {
-            local: Arc::new(Local::new(context)?),
+            controller: has_k3s.then(|| Controller::new(local.clone(), runtime.clone())),
+            local,
             replication: Arc::default(),
-            runtime: context.runtime.handle().clone(),
+            runtime,
             run_directory: context.config.run_directory(),
-            has_k3s: context.config.k3s.is_some(),
             outcomes: BTreeMap::new(),
             reload_attempts: 0,
             next_reload: Instant::now(),
@@ -111,13 +115,21 @@ impl MasterRoles {
         Ok(service)
     }
 
+    /// Returns etcd's voters, if this node is a member.
+    pub fn voters(&self) -> Option<Vec<String>> {
+        let voters = lock(&self.local.etcd).as_ref()?.voters();
+        let mut names: Vec<_> = voters.iter().map(ToString::to_string).collect();
+        names.sort();
+        Some(names)
+    }
+
     fn replicate(&self, view: &View) {
         let current = self.local.current();
         let now = Instant::now();
         let mut replication = lock(&self.replication);
         for peer in &view.peers {
             // A node without a list has nothing to offer, but may have lost its file.
-            let is_source = self.has_k3s && self.local.running.contains(&peer.name);
+            let is_source = self.controller.is_some() && self.local.running.contains(&peer.name);
             if !peer.is_online || (current.is_none() && !is_source) {
                 replication.schedules.remove(&peer.name);
                 continue;
@@ -164,7 +176,7 @@ async fn exchange(local: Arc<Local>, replication: Arc<Mutex<Replication>>, peer:
     let request = Exchange {
         lists: local.lists(),
     };
-    let response = commands::call(&local, &peer, &request).await;
+    let response = local.call(&peer, &request).await;
     let mut replication = lock(&replication);
     if let Some(schedule) = replication.schedules.get_mut(&peer) {
         match &response {
@@ -185,10 +197,11 @@ impl Service for MasterRoles {
     }
 
     fn tick(&mut self, view: &View) {
-        self.local
-            .is_ready
-            .store(view.is_k3s_ready, Ordering::Relaxed);
+        self.local.observe(view);
         self.replicate(view);
+        if let Some(controller) = &mut self.controller {
+            controller.tick(view);
+        }
         if let Err(error) = self.local.discard_unused_grant() {
             *lock(&self.local.error) = Some(error);
         }
@@ -232,9 +245,7 @@ impl Service for MasterRoles {
     }
 
     fn on_command(&mut self, view: &View, mesh: &MeshReport, command: Value, responder: Responder) {
-        self.local
-            .is_ready
-            .store(view.is_k3s_ready, Ordering::Relaxed);
+        self.local.observe(view);
         match serde_json::from_value(command) {
             Ok(command) => commands::run(
                 self.local.clone(),
@@ -251,6 +262,9 @@ impl Service for MasterRoles {
     fn problems(&self, view: &View, _: &MeshReport) -> Vec<Diagnostic> {
         let local = &self.local;
         let mut problems: Vec<Diagnostic> = lock(&local.error).iter().cloned().collect();
+        problems.extend(lock(&local.leave_error).clone());
+        problems.extend(local.migration_error());
+        problems.extend(lock(&local.reconciler).problems(Instant::now()));
         let online = view.peers.iter().filter(|peer| peer.is_online);
         problems.extend(online.map(|peer| &peer.name).find_map(|peer| {
             match self.outcomes.get(peer)? {

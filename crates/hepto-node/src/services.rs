@@ -27,7 +27,9 @@ fn start(context: &Context, services: &mut Services) -> Result<(), Diagnostic> {
     let rate_limits = RateLimits::default();
     services.add_optional(ConfigSaver::start(context));
     services.add(Logs::start(context));
-    services.add(MasterRoles::start(context)?);
+    services.add_with_section(MasterRoles::start(context)?, |roles, sections| {
+        sections.voters = roles.voters();
+    });
     services.add_optional(Defragmenter::new(context));
     let snapshots = MasterSnapshots::start(context)?;
     services.master_snapshots = Some(snapshots.clone());

@@ -97,6 +97,9 @@ pub struct Status {
     /// The last 24 hours in whole quarter hours, oldest first. Shorter for a newer node.
     #[serde(default)]
     pub history: Vec<SpanStatus>,
+    /// The masters that have a vote in etcd, as this node last saw them. Only its members have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voters: Option<Vec<String>>,
     /// The DNS name that the node updates; `null` without `[ddns]`.
     #[serde(default)]
     pub ddns: Option<DdnsStatus>,

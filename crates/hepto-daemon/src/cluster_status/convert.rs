@@ -80,6 +80,7 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
         version: status.version.clone(),
         ready: status.ready,
         paused: status.has(Code::W_NODE_PAUSED),
+        voters: status.voters.clone(),
         ingress_active: ingress.names.iter().any(|name| name.points_here),
         ingress_standby: matches!(ingress.dns, Some(DnsRole::Active | DnsRole::Standby)),
         snapshot_on: snapshot.map_or(Vec::new(), |snapshot| snapshot.on.clone()),

@@ -25,7 +25,7 @@ fn report(key: u8, age: u64) -> PeerReport {
 
 /// Returns `(master_live, has_peers)` as passed to the k3s lifecycle.
 fn mesh_state(core: &mut Core, peers: &[PeerReport]) -> (bool, bool) {
-    let actions = core.on_sessions(peers, Timestamp::EPOCH);
+    let actions = core.on_sessions(peers, OwnDatastore::default());
     let state = actions.iter().find_map(|action| match action {
         Action::Workload {
             master_live,
@@ -108,11 +108,15 @@ fn cluster_state(reset_at: u64, others: &[(&str, Datastore, u64)]) -> (Cluster, 
         }));
         reports.push(report(key, 10));
     }
-    let actions = core.on_sessions(&reports, Timestamp(reset_at));
+    let own = OwnDatastore {
+        reset_at: Timestamp(reset_at),
+        is_standalone: false,
+    };
+    let actions = core.on_sessions(&reports, own);
     let state = actions.into_iter().find_map(|action| match action {
         Action::Workload {
             cluster, reset_at, ..
-        } => Some((cluster?.0, reset_at.0)),
+        } => Some((cluster?, reset_at.0)),
         _ => None,
     });
     state.expect("a workload action with HA state")

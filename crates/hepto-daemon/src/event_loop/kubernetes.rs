@@ -7,10 +7,9 @@ use hepto_diagnostic::Diagnostic;
 use super::EventLoop;
 
 impl EventLoop<'_> {
-    /// Updates etcd learners, upgrades, path metrics and the pause label. Call this every second.
+    /// Updates upgrades, path metrics and the pause label. Call this every second.
     pub(super) fn sync_kubernetes(&mut self) {
         let workload = &mut self.parts.workload;
-        workload.promote_learners(self.core.joining());
         workload.sync_cluster_upgrade(self.setup.config, self.parts.requests);
         workload.publish_pause(self.setup.config, self.mesh_view.subscribe());
         if workload.is_ready()

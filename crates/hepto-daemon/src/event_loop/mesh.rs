@@ -130,7 +130,7 @@ impl EventLoop<'_> {
     /// Publishes this HA master's datastore state to the other nodes.
     pub(super) fn publish_datastore(&mut self) {
         let workload = &self.parts.workload;
-        let datastore = workload.datastore();
+        let datastore = workload.datastore(&self.setup.config.node.name);
         let reset_at = workload.reset_at();
         if Some((datastore, reset_at)) != self.datastore {
             self.datastore = Some((datastore, reset_at));

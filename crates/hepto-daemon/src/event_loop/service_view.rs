@@ -4,7 +4,7 @@ use hepto_config::Config;
 use hepto_control::{Rejection, ServiceMessage};
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_mesh_io::driver::Report;
-use hepto_service::{Outcome, Peer, Responder, View};
+use hepto_service::{Outcome, Responder, View};
 
 use super::{EventLoop, Parts};
 use crate::control_socket::{PendingRequest, Response};
@@ -60,18 +60,16 @@ impl EventLoop<'_> {
 }
 
 fn view<'a>(config: &Config, core: &'a Core, parts: &'a Parts<'_>) -> View<'a> {
-    let peers = core.members().map(|(name, _)| Peer {
-        name: name.clone(),
-        is_online: core.is_live(name),
-    });
     let prefixes = &config.cluster.prefixes;
     View {
-        peers: peers.collect(),
+        peers: core.service_peers(),
         overlay_ipv4: prefixes.overlay_v4(&config.node.name, core.attempt()),
         overlay_ipv6: prefixes.overlay_v6(&config.node.name, core.attempt()),
         uplink_addresses: core.usable(),
         kube: parts.workload.kube(),
         is_k3s_ready: parts.workload.is_ready(),
+        is_paused: parts.workload.paused().is_some(),
+        migration_failure: parts.workload.migration_failure(),
         port_mapper: parts.port.mapper(),
         tunnel: parts.tunnel,
         summaries: parts.cluster_status.store(),

@@ -98,6 +98,7 @@ impl EventLoop<'_> {
             master_snapshot: sections.master_snapshot,
             volumes: sections.volumes,
             history: self.history.report(),
+            voters: sections.voters,
             ddns: sections.ddns,
             ingress: sections.ingress,
             page: self.http_server.page(),

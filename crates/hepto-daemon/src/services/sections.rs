@@ -12,6 +12,8 @@ use hepto_status::{DdnsStatus, VolumesStatus};
 pub struct Sections {
     /// The snapshots of a master that this node creates or stores.
     pub master_snapshot: Option<MasterSnapshotStatus>,
+    /// etcd's voters, on one of its members.
+    pub voters: Option<Vec<String>>,
     /// The volumes and their backups.
     pub volumes: Option<VolumesStatus>,
     /// The node's own DNS name.

@@ -74,8 +74,7 @@ impl Workload {
         loop {
             // Persist before acting, so that a later supervisor can interpret what it finds.
             if let Some(supervisor) = &mut self.supervisor {
-                let event = supervisor.persist_and_sync(&self.lifecycle);
-                self.handle_events(event);
+                supervisor.persist_and_sync(&self.lifecycle);
             }
             if self.action.is_none() {
                 self.action = self.lifecycle.poll_action();
@@ -95,7 +94,7 @@ impl Workload {
             (Action::Unpack(binary), None) => return Some(Step::Unpack(binary)),
             (Action::Prepare, None) => return Some(Step::Prepare),
             (Action::Disk(plan), Some(supervisor)) => {
-                let refusal = supervisor.start_disk_work(plan).await;
+                let refusal = supervisor.start_disk_work(plan, &self.lifecycle).await;
                 self.handle_events(refusal);
             }
             (Action::Spawn(binary), Some(supervisor)) => {

@@ -170,9 +170,6 @@ impl Workload {
             None => None,
         };
         problems.extend(waiting);
-        if let Some((missing, since)) = self.lifecycle.missing_masters() {
-            problems.extend(k3s::quorum_lost(missing, since.elapsed()));
-        }
         if let Some(awaited) = self.lifecycle.ha_conversion_blocker() {
             let waited = self.lifecycle.since().elapsed();
             problems.extend(k3s::ha_conversion_pending(awaited, waited));

@@ -18,7 +18,8 @@ impl Workload {
     ///
     /// # Errors
     /// `E-RECOVER-ROLE` on a node that is not a master with etcd data. `E-RECOVER-PAUSED` while k3s
-    /// is paused or disabled. `E-RECOVER-REACHED` if another master with etcd data is reachable.
+    /// is paused or disabled. `E-RECOVER-REACHED` if another master serves.
+    /// The command has already checked the voters that do not.
     pub fn recover(&mut self, config: &Config, others: &[OtherMaster]) -> Result<(), Diagnostic> {
         let directory = config.node_directory();
         if !config.is_master() || !ha::has_etcd(&directory) {
@@ -30,9 +31,9 @@ impl Workload {
         ) {
             return Err(diagnostic!(E_RECOVER_PAUSED));
         }
-        let reachable = others.iter().filter(|other| {
-            other.is_live && matches!(other.datastore, Datastore::Member | Datastore::Serving)
-        });
+        let reachable = others
+            .iter()
+            .filter(|other| other.is_live && other.datastore == Datastore::Serving);
         let reachable: Vec<&str> = reachable.map(|other| other.name.as_str()).collect();
         if !reachable.is_empty() {
             let masters = reachable.join(", ");

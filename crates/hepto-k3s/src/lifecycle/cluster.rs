@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
+use hepto_diagnostic::Diagnostic;
 
 use super::timeouts::{ADDRESS_SYNC_DELAY, PEER_WAIT_TIMEOUT};
 use crate::Role;
@@ -40,6 +41,16 @@ pub enum Membership {
     Joined,
 }
 
+/// The progress of a single master from SQLite to etcd.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Migration {
+    NotStarted,
+    /// The snapshot is ready for the next start of k3s.
+    Prepared,
+    /// Each attempt interrupts the API, so only a reload makes another.
+    Failed(Diagnostic),
+}
+
 /// This node's view of an HA cluster.
 #[derive(Debug)]
 pub(super) struct HaState {
@@ -49,8 +60,7 @@ pub(super) struct HaState {
     since: Option<Instant>,
     /// `cluster` has been unchanged for long enough to rely on it.
     is_stable: bool,
-    /// While there is no quorum: the unreachable masters, and the time at which it was lost.
-    missing: Option<(String, Instant)>,
+    pub migration: Migration,
     /// Time of the last reset of this node's cluster; the epoch for never.
     pub reset_at: Timestamp,
     /// Reset time of the cluster that another master currently serves.
@@ -66,7 +76,7 @@ impl HaState {
             cluster: Cluster::Pending("the other masters".into()),
             since: None,
             is_stable: false,
-            missing: None,
+            migration: Migration::NotStarted,
             reset_at: Timestamp::EPOCH,
             served_reset_at: Timestamp::EPOCH,
             reset_pending: false,
@@ -75,8 +85,7 @@ impl HaState {
 
     /// Returns whether another master has reset the cluster since this node joined.
     pub fn is_superseded(&self) -> bool {
-        let serves = matches!(self.cluster, Cluster::Serving(_));
-        serves
+        self.is_served()
             && !self.reset_pending
             && self.served_reset_at > self.reset_at
             && !self.is_standalone()
@@ -93,20 +102,21 @@ impl HaState {
         }
     }
 
-    fn is_standalone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.membership == Membership::Standalone
     }
 
-    /// Records the unreachable masters while there is no quorum.
-    pub fn set_missing(&mut self, missing: Option<String>, now: Instant) {
-        let since = self.missing.take().map_or(now, |(_, since)| since);
-        self.missing = missing.map(|missing| (missing, since));
+    /// Returns whether another master serves.
+    pub fn is_served(&self) -> bool {
+        matches!(self.cluster, Cluster::Serving(_))
     }
 
-    /// Returns the missing masters, if this node is a member of the cluster.
-    pub fn missing(&self) -> Option<(&str, Instant)> {
-        let (missing, since) = self.missing.as_ref()?;
-        (self.membership == Membership::Joined).then_some((missing, *since))
+    /// Returns whether the other masters wait for this one's data to be in etcd.
+    pub fn can_migrate(&self) -> bool {
+        self.is_standalone()
+            && self.is_stable
+            && self.cluster == Cluster::Absent
+            && !matches!(self.migration, Migration::Failed(_))
     }
 
     /// Records the reported cluster state. Called every second.
@@ -141,18 +151,17 @@ impl HaState {
 
     /// Returns whether a single-master datastore was restored after the cluster was converted to
     /// HA.
-    fn is_outdated(&self) -> bool {
+    pub fn is_outdated(&self) -> bool {
         let exists = matches!(self.cluster, Cluster::Offline(_) | Cluster::Serving(_));
         self.membership == Membership::Standalone && self.is_stable && exists
     }
 
     /// Returns the join method for a k3s that starts now.
     pub fn join(&self) -> Join {
-        if self.reset_pending {
+        if self.reset_pending || self.migration == Migration::Prepared {
             return Join::Reset { from: None };
         }
         match (&self.cluster, self.membership) {
-            (Cluster::Absent, Membership::Standalone) if self.is_stable => Join::Bootstrap,
             (_, Membership::Standalone) => Join::Implicit,
             (Cluster::Serving(master), _) => Join::Via(master.clone()),
             (_, Membership::Joined) => Join::Implicit,
@@ -164,7 +173,8 @@ impl HaState {
     /// Returns the precondition that is not met yet, if any.
     pub fn awaited(&self) -> Option<&str> {
         match &self.cluster {
-            _ if self.is_outdated() => Some(
+            // Only a master that serves proves that this is not the only datastore.
+            Cluster::Serving(_) if self.is_outdated() => Some(
                 "its own datastore, rancher/server/db, to be moved aside: it dates from when there was a single \
                  master, and the other masters now have the cluster's data",
             ),

@@ -22,8 +22,6 @@ pub enum Event {
     },
     /// State of the HA cluster, as reported by the other nodes. Sent every second.
     Cluster(Cluster),
-    /// The unreachable masters, if there is no quorum. Sent every second.
-    MissingMasters(Option<String>),
     /// Reset time of the cluster that a master currently serves. Sent every second.
     ServedResetTime {
         /// The epoch for never. See [`cluster_reset`](crate::cluster_reset).
@@ -36,6 +34,12 @@ pub enum Event {
         /// Time of the reset request.
         timestamp: Timestamp,
     },
+    /// The disk work has converted SQLite to a snapshot for the next start, or has failed to. It
+    /// precedes [`Event::DiskDone`].
+    MigrationPrepared(Result<(), Diagnostic>),
+    /// etcd has removed this master, which is still listed. Its k3s keeps running without a
+    /// datastore, and joins again only at its next start.
+    Removed,
     /// k3s's data on disk now makes it a member of the HA cluster.
     Joined,
     /// k3s has to be restarted, for this reason.

@@ -14,6 +14,9 @@ impl Lifecycle {
         // An agent waits only if the restart is an upgrade.
         let can_wait = self.mesh.role == Role::Server || reason == self.upgrade.version_mismatch();
         match (&self.stage, reason) {
+            (Stage::Running(_), Some(reason)) if self.keeps_agent() => {
+                self.deferred_restart = Some(reason);
+            }
             (Stage::Running(_), Some(reason)) if can_wait && self.needs_restart_lock() => {
                 self.restart_lock = LockState::Waiting(reason);
             }
@@ -86,6 +89,7 @@ impl Lifecycle {
 
     /// Schedules the next start after a backoff delay.
     pub(super) fn back_off(&mut self, now: Instant, reason: String) {
+        self.fail_migration(&reason);
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
         let random = hasher.hash_one((self.seed, self.restarts));
         let delay = BACKOFF.delay_with_jitter(self.failures, random);

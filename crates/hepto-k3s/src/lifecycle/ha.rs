@@ -3,9 +3,10 @@
 use std::time::Instant;
 
 use hepto_base::Timestamp;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 
-use super::cluster::{Cluster, Membership};
-use super::stage::{Probe, Stage};
+use super::cluster::{Cluster, HaState, Membership, Migration};
+use super::stage::{AfterExit, Probe, Stage};
 use super::timeouts::JOIN_TARGET_TIMEOUT;
 use super::{Join, Lifecycle, LockState, Role};
 use crate::upgrade::Plan;
@@ -22,10 +23,13 @@ impl Lifecycle {
             return;
         };
         ha.update(cluster, now);
-        if ha.membership == Membership::Standalone
-            && (ha.join() == Join::Bootstrap || !ha.allows_k3s(Role::Server, false))
+        if ha.is_standalone() {
+            return self.advance_migration(now);
+        }
+        if ha.allows_k3s(self.mesh.role, self.mesh.master_live)
+            && let Some(reason) = self.deferred_restart.take()
         {
-            return self.restart(now, Some("it is becoming one of several masters".into()));
+            return self.restart(now, Some(reason));
         }
         let Stage::Running(running) = &mut self.stage else {
             return;
@@ -44,6 +48,74 @@ impl Lifecycle {
         let timed_out = now.saturating_duration_since(stale_since) >= JOIN_TARGET_TIMEOUT;
         if timed_out || self.mesh.role == Role::Agent {
             self.restart(now, Some(format!("it must join through {master}")));
+        }
+    }
+
+    /// Stops the k3s of a single master if it can migrate, or has been replaced by an etcd.
+    fn advance_migration(&mut self, now: Instant) {
+        let is_outdated = self.mesh.ha.as_ref().is_some_and(HaState::is_outdated);
+        if self.is_migrating() {
+            if now.saturating_duration_since(self.since) >= self.timeouts.hang {
+                let reason = "k3s has not restored the snapshot in time".into();
+                self.terminate(now, AfterExit::Backoff(reason));
+            }
+        } else if self.pid().is_some() && (self.wants_migration() || is_outdated) {
+            self.restart(now, Some("it is becoming one of several masters".into()));
+        }
+    }
+
+    /// Returns whether the disk work for the next start is to convert SQLite. An upgrade comes
+    /// first, because its rollback needs SQLite.
+    pub fn wants_migration(&self) -> bool {
+        self.mesh.ha.as_ref().is_some_and(HaState::can_migrate)
+            && !self.upgrade.is_trying()
+            && matches!(self.next(), Some(Plan::Start(_)))
+    }
+
+    /// Returns whether the last started k3s restores the converted datastore.
+    fn is_migrating(&self) -> bool {
+        let ha = self.mesh.ha.as_ref();
+        ha.is_some_and(HaState::is_standalone) && matches!(self.join, Join::Reset { .. })
+    }
+
+    pub(super) fn on_migration_prepared(&mut self, result: Result<(), Diagnostic>) {
+        if let Some(ha) = &mut self.mesh.ha {
+            ha.migration = result.map_or_else(Migration::Failed, |()| Migration::Prepared);
+        }
+    }
+
+    /// Forgets a converted datastore, which the next disk work discards.
+    pub(super) fn discard_migration(&mut self) {
+        if let Some(ha) = &mut self.mesh.ha
+            && ha.migration == Migration::Prepared
+        {
+            ha.migration = Migration::NotStarted;
+        }
+    }
+
+    /// Returns to SQLite if the k3s that has failed was migrating.
+    pub(super) fn fail_migration(&mut self, error: &str) {
+        if self.is_migrating() {
+            self.join = Join::Implicit;
+            self.on_migration_prepared(Err(diagnostic!(E_MASTERS_MIGRATION::failed, error)));
+        }
+    }
+
+    /// Returns whether a new master cannot join yet. It keeps its agent meanwhile, or Kubernetes
+    /// would evict its pods.
+    pub(super) fn keeps_agent(&self) -> bool {
+        let ha = self.mesh.ha.as_ref();
+        self.mesh.role == Role::Server
+            && self.join == Join::Implicit
+            && ha.is_some_and(|ha| ha.membership == Membership::None)
+            && !self.mesh.allows_k3s()
+    }
+
+    /// Restarts a removed member without the lock, if it can join again.
+    pub(super) fn on_removed(&mut self, now: Instant) {
+        if self.mesh.ha.as_ref().is_some_and(HaState::is_served) {
+            let reason = "etcd has removed this master, which joins it again";
+            self.restart_now(now, Some(reason.into()));
         }
     }
 
@@ -77,6 +149,8 @@ impl Lifecycle {
     pub(super) fn on_reset_completed(&mut self, timestamp: Timestamp) {
         if let Some(ha) = &mut self.mesh.ha {
             ha.reset_pending = false;
+            ha.membership = Membership::Joined;
+            ha.migration = Migration::NotStarted;
             ha.reset_at = timestamp;
         }
         if matches!(self.stage, Stage::Running(_) | Stage::Terminating(_)) {
@@ -98,6 +172,7 @@ impl Lifecycle {
 
     /// Selects the join method for the next start.
     pub(super) fn choose_join(&mut self) {
+        self.deferred_restart = None;
         let Some(ha) = &mut self.mesh.ha else {
             return;
         };

@@ -105,6 +105,10 @@ impl Harness {
             if !matches!(plan, Plan::Start(_)) {
                 self.disk.push(plan.clone());
             }
+            if self.lifecycle.wants_migration() {
+                let prepared = Event::MigrationPrepared(Ok(()));
+                self.lifecycle.handle(self.now, prepared);
+            }
             let result = Ok(());
             self.lifecycle
                 .handle(self.now, Event::DiskDone { plan, result });

@@ -3,8 +3,9 @@
 use std::time::Instant;
 
 use hepto_base::Timestamp;
+use hepto_diagnostic::Diagnostic;
 
-use super::cluster::Membership;
+use super::cluster::{HaState, Membership, Migration};
 use super::health::Health;
 use super::stage::{Probe, Running, Stage};
 use super::{Lifecycle, LockState, State};
@@ -56,13 +57,12 @@ impl Lifecycle {
         self.mesh.ha.as_ref()?.awaited()
     }
 
-    /// Returns the masters that are missing for a quorum, and the time at which it was lost.
-    pub fn missing_masters(&self) -> Option<(&str, Instant)> {
-        // After a cluster reset, a single master may be a quorum by itself.
-        if self.state() == State::Ready {
-            return None;
+    /// Returns why this master has stayed with SQLite.
+    pub fn migration_failure(&self) -> Option<&Diagnostic> {
+        match &self.mesh.ha.as_ref()?.migration {
+            Migration::Failed(cause) => Some(cause),
+            Migration::NotStarted | Migration::Prepared => None,
         }
-        self.mesh.ha.as_ref()?.missing()
     }
 
     /// Returns the time of the last reset of this node's cluster; the epoch for never.
@@ -83,13 +83,25 @@ impl Lifecycle {
         self.mesh.role == Role::Server && self.mesh.ha.is_some()
     }
 
-    /// Returns whether this HA master has cluster data, or may receive it at any moment.
-    pub fn holds_data(&self) -> bool {
-        let ha = self.mesh.ha.as_ref();
+    /// Returns whether this HA master has cluster data, or may receive it at any moment. A member
+    /// that `lacks_vote` gets one only from a master that serves, and its copy is useless until then.
+    pub fn holds_data(&self, lacks_vote: impl FnOnce() -> bool) -> bool {
+        let Some(ha) = &self.mesh.ha else {
+            return false;
+        };
         // The running k3s may still be this master's former agent.
-        let joins = self.join != Join::Implicit;
-        ha.is_some_and(|ha| ha.membership != Membership::None)
-            || joins && (self.pid().is_some() || self.state() == State::Spawn)
+        let joins =
+            self.join != Join::Implicit && (self.pid().is_some() || self.state() == State::Spawn);
+        match ha.membership {
+            Membership::Standalone | Membership::Bootstrapping => true,
+            Membership::Joined => ha.is_served() || !lacks_vote(),
+            Membership::None => joins && (ha.is_served() || !lacks_vote()),
+        }
+    }
+
+    /// Returns whether this master has a SQLite datastore, although there are several.
+    pub fn is_standalone(&self) -> bool {
+        self.mesh.ha.as_ref().is_some_and(HaState::is_standalone)
     }
 
     /// Whether this node has joined a cluster of several masters, or has begun to create one.

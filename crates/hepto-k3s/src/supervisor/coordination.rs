@@ -1,20 +1,17 @@
-//! Coordination with the other masters: restarts, learner promotion and leaving etcd.
+//! Coordination with the other masters: restarts, and the end of a membership in etcd.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hepto_base::name::NodeName;
-use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::ha::{LockStatus, Progress};
+use hepto_kube::ha::LockStatus;
 use hepto_kube::{Kube, Task};
 
 use super::{Supervisor, target};
 use crate::acquire::PROGRAM;
 use crate::lifecycle::{Event, Lifecycle, State};
-use crate::{Role, api_target, config_files, ha, version};
+use crate::{Role, config_files, etcd_members, ha, version};
 
-/// Leaving etcd finishes within this time unless it is blocked.
-const LEAVE_WARNING_DELAY: Duration = Duration::from_secs(30);
+/// By then, a k3s that is joining again has moved the data of its removed member aside.
+const REMOVED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Follows "waits until" after a panic of the task that acquires the restart lock.
 const LOCK_TASK_FAILED: &str = "the node is restarted: its Kubernetes client has failed";
 
@@ -22,47 +19,29 @@ const LOCK_TASK_FAILED: &str = "the node is restarted: its Kubernetes client has
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
     restart_lock: Option<Task<LockStatus>>,
-    leaving: Option<Task<Progress>>,
-    /// The joining masters, and the task that promotes them.
-    joining: Option<(BTreeSet<NodeName>, Task<()>)>,
 }
 
 impl Coordinator {
     /// Waits for a task's update, or forever if none is running. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Event> {
-        let restart_lock = &mut self.restart_lock;
-        let leaving = &mut self.leaving;
-        tokio::select! {
-            status = next_update(restart_lock) => match status {
-                Some(LockStatus::Waiting(message)) => {
-                    tracing::info!("k3s needs a restart, which waits until {message}");
-                    None
+        let Some(task) = &mut self.restart_lock else {
+            return std::future::pending().await;
+        };
+        match task.recv().await {
+            Some(LockStatus::Waiting(message)) => {
+                tracing::info!("k3s needs a restart, which waits until {message}");
+                None
+            }
+            Some(LockStatus::Acquired) => Some(Event::RestartLockAcquired),
+            // The task has exited. It is kept, because its replacement could fail in a loop.
+            None => {
+                if task.last != Some(LockStatus::Acquired) {
+                    tracing::info!("k3s needs a restart, which waits until {LOCK_TASK_FAILED}");
+                    task.last = Some(LockStatus::Waiting(LOCK_TASK_FAILED.into()));
                 }
-                Some(LockStatus::Acquired) => Some(Event::RestartLockAcquired),
-                // The task has exited. It is kept, because its replacement could fail in a loop.
-                None => {
-                    let task = restart_lock.as_mut()?;
-                    if task.last != Some(LockStatus::Acquired) {
-                        tracing::info!("k3s needs a restart, which waits until {LOCK_TASK_FAILED}");
-                        task.last = Some(LockStatus::Waiting(LOCK_TASK_FAILED.into()));
-                    }
-                    None
-                }
-            },
-            progress = next_update(leaving) => match progress {
-                Some(Progress::Waiting(message)) => {
-                    tracing::info!("this node is giving up its master role, and waits for {message}");
-                    None
-                }
-                Some(Progress::Left) | None => None,
-            },
+                None
+            }
         }
-    }
-
-    /// Returns whether this master has left etcd.
-    fn has_left(&self) -> bool {
-        let leaving = self.leaving.as_ref();
-        leaving.is_some_and(|leaving| leaving.last == Some(Progress::Left))
     }
 
     /// Describes what a pending restart is waiting for.
@@ -81,28 +60,12 @@ impl Coordinator {
 }
 
 impl Supervisor {
-    /// Starts the task that removes this master from etcd.
-    pub(super) fn start_leaving(&mut self) {
-        let datastore = ha::local_datastore(&self.settings.directory);
-        self.coordinator.leaving = Some(self.kube.leave_etcd(datastore));
-    }
-
-    /// Promotes etcd learners as soon as possible. `joining` are the masters that have data but are
-    /// not serving. Call it periodically.
-    pub fn promote_learners(&mut self, joining: BTreeSet<NodeName>) {
-        if self.role != Role::Server || self.reported_state != State::Ready || joining.is_empty() {
-            self.coordinator.joining = None;
-            return;
-        }
-        let before = self.coordinator.joining.as_ref().map(|(names, _)| names);
-        if before != Some(&joining) {
-            let credentials = api_target::etcd_credentials(&self.settings.directory);
-            let gateway = api_target::ETCD_GATEWAY;
-            let task = self
-                .kube
-                .promote_learners(joining.clone(), gateway, credentials);
-            self.coordinator.joining = Some((joining, task));
-        }
+    /// Whether etcd has removed this master, which is still listed, while its k3s was running.
+    pub(super) fn is_stuck_after_removal(&self, lifecycle: &Lifecycle) -> bool {
+        self.settings.arguments.role == Role::Server
+            && matches!(lifecycle.state(), State::Joining | State::Degraded)
+            && lifecycle.since().elapsed() >= REMOVED_TIMEOUT
+            && ha::is_removed(&self.settings.directory)
     }
 
     /// Whether k3s keeps its previous server settings, because not all masters are known to have
@@ -141,13 +104,16 @@ impl Supervisor {
                 let minor = async { detected.await.ok().flatten().unwrap_or(0) };
                 self.kube.wait_for_masters(minor)
             }
-            _ => self.kube.lock_restart(),
+            _ => {
+                let _current = self.runtime.enter();
+                let etcd = etcd_members::client(&self.settings.directory);
+                self.kube.lock_restart(etcd)
+            }
         }
     }
 
-    /// Starts or stops the lock task to match the lifecycle, and reports when this master has
-    /// left.
-    pub(super) fn sync_coordinator(&mut self, lifecycle: &Lifecycle) -> Option<Event> {
+    /// Starts or stops the lock task to match the lifecycle.
+    pub(super) fn sync_coordinator(&mut self, lifecycle: &Lifecycle) {
         // Only masters hold the lock during the restart.
         let wants = lifecycle.awaits_restart_lock()
             || self.role == Role::Server && lifecycle.wants_restart_lock();
@@ -156,44 +122,20 @@ impl Supervisor {
             (false, Some(_)) => self.coordinator.restart_lock = None,
             _ => {}
         }
-        if self.coordinator.leaving.is_some()
+        if self.role != self.settings.arguments.role
             && lifecycle.has_missed_reset()
             && let Err(error) = ha::record_removed(&self.settings.directory)
         {
             error.diagnostic().log();
         }
-        // In `Spawn`, k3s has already been configured as a server.
-        if self.coordinator.has_left() && lifecycle.state() != State::Spawn {
-            self.become_agent();
-            return Some(Event::Left);
-        }
-        None
     }
 
     /// Replaces the Kubernetes client with one that has an agent's endpoint and credentials.
-    fn become_agent(&mut self) {
+    pub fn become_agent(&mut self) {
         let target = target(&self.settings, Role::Agent);
         self.kube = Kube::start(target, self.view.clone(), &self.runtime);
         self.role = Role::Agent;
         self.coordinator = Coordinator::default();
-        tracing::info!("the other masters no longer depend on this node: it becomes an agent");
-    }
-
-    /// Warns that this node is still a master although its config makes it an agent.
-    pub(super) fn leaving_diagnostic(&self, since: Duration) -> Option<Diagnostic> {
-        let leaving = self.coordinator.leaving.as_ref()?;
-        let Some(Progress::Waiting(precondition)) = &leaving.last else {
-            return None;
-        };
-        (since >= LEAVE_WARNING_DELAY).then(|| diagnostic!(W_K3S_LEAVES, precondition))
-    }
-}
-
-/// Waits for the task's next update, or forever if there is no task. Cancel-safe.
-async fn next_update<T: Clone + PartialEq>(task: &mut Option<Task<T>>) -> Option<T> {
-    match task {
-        Some(task) => task.recv().await,
-        None => std::future::pending().await,
     }
 }
 
@@ -206,6 +148,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::api_target;
 
     #[tokio::test]
     async fn failed_task_does_not_grant_the_lock() {
@@ -221,7 +164,6 @@ mod tests {
         let kube = Kube::start(target, view, &tokio::runtime::Handle::current());
         let mut coordinator = Coordinator {
             restart_lock: Some(kube.wait_for_masters(std::future::pending())),
-            ..Coordinator::default()
         };
         drop(kube);
         assert!(coordinator.recv().await.is_none());

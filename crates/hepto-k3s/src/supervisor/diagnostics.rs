@@ -35,11 +35,6 @@ pub fn ha_conversion_pending(awaited: &str, since: Duration) -> Option<Diagnosti
     (since >= MASTER_WARNING_DELAY).then(|| diagnostic!(W_K3S_GROWS, precondition = awaited))
 }
 
-/// Warns that there has been no quorum for `since`, so the cluster is read-only.
-pub fn quorum_lost(missing: &str, since: Duration) -> Option<Diagnostic> {
-    (since >= MASTER_WARNING_DELAY).then(|| diagnostic!(W_K3S_QUORUM, missing))
-}
-
 /// Warns that a node of an HA cluster has been waiting on `awaited` for `since`.
 pub fn cluster_unavailable(awaited: &str, since: Duration) -> Option<Diagnostic> {
     (since >= MASTER_WARNING_DELAY)
@@ -88,7 +83,6 @@ impl Supervisor {
                     None => diagnostic!(W_K3S_SLOW::starting, time = since),
                 })
             }
-            State::Ready => self.leaving_diagnostic(since),
             _ => None,
         }
     }

@@ -25,6 +25,11 @@ impl Preflight {
             },
         }
     }
+
+    /// Whether k3s can start.
+    pub fn is_clean(&self) -> bool {
+        self.repair_error.is_none() && self.datastore_damage.is_none()
+    }
 }
 
 impl Supervisor {

@@ -46,6 +46,9 @@ impl Supervisor {
         {
             return Some(event);
         }
+        if self.is_stuck_after_removal(lifecycle) {
+            return Some(Event::Removed);
+        }
         // An agent cannot start without a master, and a pending restart does the work anyway.
         let runs = matches!(state, State::Joining | State::Ready | State::Degraded);
         if !runs || !lifecycle.mesh_allows_k3s() || lifecycle.awaits_restart_lock() {

@@ -16,7 +16,7 @@ use crate::upgrade::{Attempt, Plan, Stage, progress_file};
 use crate::version::{self, KubernetesVersion};
 use crate::{
     Error, Join, LOG_PATH, PROGRAM_ID, Role, Supervisor, argument, cluster_reset, config_files,
-    containerd, ha, last_logged_error, no_proxy,
+    containerd, ha, last_logged_error, migration, no_proxy,
 };
 
 /// The requests of a drain may outlast its timeout by this much, if no API server responds.
@@ -29,6 +29,8 @@ pub(super) type DiskWork = (Plan, JoinHandle<Result<DiskResult, Diagnostic>>);
 pub(super) struct DiskResult {
     kubernetes: KubernetesVersion,
     preflight: Preflight,
+    /// `None` unless the datastore was to be converted.
+    migration: Option<Result<(), Diagnostic>>,
 }
 
 /// Waits for the disk task, or forever if there is none. Cancel-safe.
@@ -44,7 +46,7 @@ pub(super) async fn disk_done(work: Option<&mut DiskWork>) -> Result<DiskResult,
 impl Supervisor {
     /// Starts the disk work for `plan` in the background, and [`Event::DiskDone`] follows. Returns
     /// [`Event::RollbackRefused`] instead if `plan` is an impossible rollback. Cancel-safe.
-    pub async fn start_disk_work(&mut self, plan: Plan) -> Option<Event> {
+    pub async fn start_disk_work(&mut self, plan: Plan, lifecycle: &Lifecycle) -> Option<Event> {
         if matches!(plan, Plan::Rollback(_))
             && self.role == Role::Server
             && let Some(reason) = progress_file::rollback_obstacle(&self.settings.directory)
@@ -59,13 +61,19 @@ impl Supervisor {
         let store = self.settings.store.clone();
         let init = self.sandbox.host_pid(1);
         let has_datastore = self.has_local_datastore();
+        let wants_migration = lifecycle.wants_migration();
+        let args = self.settings.arguments.extra.clone();
         let work = plan.clone();
         let work = move || {
+            migration::discard(&directory)?;
             progress_file::prepare(&directory, &store, &work)?;
             let binary = work.binary();
             let program = store.path(&binary.sha256, PROGRAM);
+            let preflight = Preflight::run(&directory, init, has_datastore);
+            let migrates = wants_migration && preflight.is_clean();
             Ok(DiskResult {
-                preflight: Preflight::run(&directory, init, has_datastore),
+                migration: migrates.then(|| migration::prepare(&directory, &args)),
+                preflight,
                 kubernetes: version::detect(&program, &binary.name),
             })
         };
@@ -73,14 +81,19 @@ impl Supervisor {
         None
     }
 
-    /// Returns the event for the result of the disk task.
-    pub(super) fn on_disk(&mut self, done: Result<DiskResult, Diagnostic>) -> Option<Event> {
-        let (plan, _) = self.disk_work.take()?;
+    /// Returns the events for the result of the disk task.
+    pub(super) fn on_disk(&mut self, done: Result<DiskResult, Diagnostic>) -> Vec<Event> {
+        let Some((plan, _)) = self.disk_work.take() else {
+            return Vec::new();
+        };
+        let mut events = Vec::new();
         let result = done.map(|found| {
             self.kubernetes = found.kubernetes;
             self.preflight = found.preflight;
+            events.extend(found.migration.map(Event::MigrationPrepared));
         });
-        Some(Event::DiskDone { plan, result })
+        events.push(Event::DiskDone { plan, result });
+        events
     }
 
     /// Starts k3s. Returns [`Event::PrepareFailed`] if it cannot be started now. Cancel-safe.
@@ -132,7 +145,7 @@ impl Supervisor {
         kubernetes: KubernetesVersion,
         join: &Join,
     ) -> Result<(), Error> {
-        if self.role == Role::Agent && ha::has_etcd(&self.settings.directory) {
+        if self.role == Role::Agent && ha::has_server_data(&self.settings.directory) {
             config_files::prepare(&mut self.settings, false)?;
             let aside = ha::set_aside(&self.settings.directory)?;
             tracing::info!(

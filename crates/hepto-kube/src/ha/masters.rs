@@ -2,26 +2,43 @@
 
 use std::net::SocketAddr;
 
-use k8s_openapi::api::core::v1::Node;
-use kube::api::ListParams;
-use kube::{Api, Client};
+use kube::Client;
 
-use super::member::{Member, MemberList, members};
-use crate::Error;
-use crate::client::{check_ready, get};
+use super::{EtcdClient, EtcdMember};
+use crate::client::check_ready;
 use crate::context::Context;
 
 /// Reaches the configured masters and the etcd members, which differ while masters are replaced.
 pub struct Masters {
     context: Context,
+    etcd: EtcdClient,
     /// The other members, as last listed.
     others: Vec<Member>,
 }
 
+/// Another master.
+#[derive(Debug, Clone)]
+struct Member {
+    name: String,
+    /// Its API server on the overlay. A learner has none yet.
+    api: Option<SocketAddr>,
+}
+
 impl Masters {
-    pub fn new(context: Context) -> Masters {
-        let others = Vec::new();
-        Masters { context, others }
+    /// Until etcd has responded, the configured masters count as its members.
+    pub fn new(context: Context, etcd: EtcdClient) -> Masters {
+        let others = context.state.read(|state| {
+            let others = state.other_masters().map(|master| Member {
+                name: master.name.to_string(),
+                api: master.api,
+            });
+            others.collect()
+        });
+        Masters {
+            context,
+            etcd,
+            others,
+        }
     }
 
     /// Returns a client that tries this master, and then each of the others.
@@ -36,55 +53,43 @@ impl Masters {
         self.context.client_for(endpoints)
     }
 
-    /// Returns a client for the other configured masters.
-    pub fn any_other(&self) -> Client {
-        self.context.client_for(self.configured())
+    /// Reads etcd's members again. Returns whether this master serves: its etcd has a quorum, and
+    /// its API server is ready.
+    pub async fn refresh(&mut self) -> bool {
+        let Ok(members) = self.etcd.members().await else {
+            return false;
+        };
+        let own = Some(self.context.target.node.as_str());
+        let others = members.iter().filter(|member| member.node() != own);
+        self.others = others.map(|member| self.member(member)).collect();
+        self.is_ready(self.context.target.local_api).await
     }
 
-    /// Lists the other etcd members from the cluster's Nodes.
-    pub async fn list_others(&mut self) -> Result<Vec<Member>, Error> {
-        let nodes = Api::<Node>::all(self.any());
-        self.others = members(&nodes.list(&ListParams::default()).await?.items);
-        self.others
-            .retain(|other| other.name != self.context.target.node);
-        Ok(self.others.clone())
+    /// Returns the number of other members.
+    pub fn other_count(&self) -> usize {
+        self.others.len()
     }
 
-    /// Returns whether `member` is a voter and its API server is ready.
-    pub async fn serves(&self, member: &Member) -> bool {
-        match member.api {
-            Some(address) if member.is_voter => self.is_ready(address).await,
-            _ => false,
-        }
-    }
-
-    /// Returns the names of the `members` that do not serve.
-    pub async fn not_serving(&self, members: &[Member]) -> Vec<String> {
+    /// Returns the names of the other members that do not serve.
+    pub async fn not_serving(&self) -> Vec<String> {
         let mut names = Vec::new();
-        for member in members {
-            if !self.serves(member).await {
-                names.push(member.name.clone());
+        for member in &self.others {
+            match member.api {
+                Some(address) if self.is_ready(address).await => {}
+                _ => names.push(member.name.clone()),
             }
         }
         names
     }
 
-    /// Returns whether this master's API server is ready.
-    pub async fn is_local_serving(&self) -> bool {
-        self.is_ready(self.context.target.local_api).await
-    }
-
-    /// Returns the masters that are etcd members but whose Node does not show it yet. Only the
-    /// local k3s provides this list.
-    pub async fn joining(&self) -> Vec<String> {
-        let target = &self.context.target;
-        let local = self.context.client_for([target.local_api]);
-        let Ok(list) = local.request::<MemberList>(get("/db/info")).await else {
-            return Vec::new();
-        };
-        let others = self.others.iter().map(|other| other.name.as_str());
-        let known: Vec<&str> = others.chain([target.node.as_str()]).collect();
-        list.nodes_except(&known)
+    /// All masters have their API server on the same port.
+    fn member(&self, member: &EtcdMember) -> Member {
+        let port = self.context.target.local_api.port();
+        let address = member.address().filter(|_| !member.is_learner);
+        Member {
+            name: member.node().unwrap_or("a new master").to_owned(),
+            api: address.map(|address| SocketAddr::new(address, port)),
+        }
     }
 
     async fn is_ready(&self, address: SocketAddr) -> bool {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use hepto_diagnostic::{diagnostic, log};
 use tokio::time::{Instant, sleep};
 
+use super::EtcdClient;
 use super::masters::Masters;
-use super::member::Member;
 use crate::Error;
 use crate::context::Context;
 use crate::lease::{Holder, Lease};
@@ -40,8 +40,8 @@ pub enum LockStatus {
 }
 
 /// State for acquiring and holding the restart lock.
-pub struct RestartLock {
-    pub masters: Masters,
+struct RestartLock {
+    masters: Masters,
     lease: Lease,
     /// Start of the wait for masters that are not serving.
     offline_since: Option<Instant>,
@@ -53,10 +53,10 @@ pub struct RestartLock {
 
 impl RestartLock {
     /// Creates the lock without sending a request.
-    pub fn new(context: Context) -> RestartLock {
+    fn new(context: Context, etcd: EtcdClient) -> RestartLock {
         RestartLock {
             lease: Lease::new(LEASE_NAME, LEASE_DURATION, &context.target.node),
-            masters: Masters::new(context),
+            masters: Masters::new(context, etcd),
             offline_since: None,
             unresponsive_since: None,
             not_serving_since: None,
@@ -64,7 +64,7 @@ impl RestartLock {
     }
 
     /// Tries to acquire or extend the lock.
-    pub async fn acquire(&mut self) -> LockStatus {
+    async fn acquire(&mut self) -> LockStatus {
         let now = Instant::now();
         match self.try_acquire(now).await {
             Ok(status) => {
@@ -94,9 +94,8 @@ impl RestartLock {
     }
 
     async fn try_acquire(&mut self, now: Instant) -> Result<LockStatus, Error> {
-        let others = self.masters.list_others().await?;
-        if !self.masters.is_local_serving().await {
-            return Ok(self.acquire_without_lease(&others, now).await);
+        if !self.masters.refresh().await {
+            return Ok(self.acquire_without_lease(now).await);
         }
         self.not_serving_since = None;
         if let Holder::Other(holder) = self.lease.acquire(&self.masters.any()).await? {
@@ -104,11 +103,9 @@ impl RestartLock {
                 "{holder} has finished: masters stop k3s one at a time"
             )));
         }
-        // Check only after acquiring the Lease: the previous holder's k3s may still be starting.
-        let others = self.masters.list_others().await?;
-        let mut missing = self.masters.not_serving(&others).await;
-        // A joining master increases the quorum size.
-        missing.extend(self.masters.joining().await);
+        // Check only after acquiring the Lease: the previous holder's k3s may still be starting. A
+        // learner counts, because it is about to increase the quorum.
+        let missing = self.masters.not_serving().await;
         if missing.is_empty() {
             self.offline_since = None;
             return Ok(LockStatus::Acquired);
@@ -125,9 +122,11 @@ impl RestartLock {
     }
 
     /// This master's API server is not ready, but its etcd member may still be part of the quorum.
-    async fn acquire_without_lease(&mut self, others: &[Member], now: Instant) -> LockStatus {
-        let missing = self.masters.not_serving(others).await;
-        let others_have_quorum = (others.len() - missing.len()) * 2 > others.len() + 1;
+    async fn acquire_without_lease(&mut self, now: Instant) -> LockStatus {
+        let others = self.masters.other_count();
+        let serving = others - self.masters.not_serving().await.len();
+        // The only member has no quorum to keep.
+        let others_have_quorum = others == 0 || serving * 2 > others + 1;
         let since = *self.not_serving_since.get_or_insert(now);
         let elapsed = now.saturating_duration_since(since);
         if others_have_quorum && elapsed >= NOT_SERVING_DELAY {
@@ -141,14 +140,14 @@ impl RestartLock {
     }
 
     /// Releases the Lease. A failure is only logged.
-    pub async fn release(&self) {
+    async fn release(&self) {
         self.lease.release(&self.masters.any()).await;
     }
 }
 
 /// Acquires the lock, and holds it until the task is dropped.
-pub async fn run(context: Context, updates: Updates<LockStatus>) {
-    let mut lock = RestartLock::new(context);
+pub async fn run(context: Context, etcd: EtcdClient, updates: Updates<LockStatus>) {
+    let mut lock = RestartLock::new(context, etcd);
     let hold = async {
         while let waiting @ LockStatus::Waiting(_) = lock.acquire().await {
             updates.send(waiting);

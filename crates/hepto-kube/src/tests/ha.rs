@@ -1,34 +1,39 @@
-//! The restart lock, leaving etcd, learner promotion and version skew.
+//! The restart lock, former masters and version skew.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use hepto_diagnostic::text;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::fixture::{THREE_MASTERS, TestNode, api, cluster, label, names, pass};
 use super::mock::{Cluster, Fault};
-use crate::ha::{Datastore, LocalMember, LockStatus, Progress, learner};
-use crate::{Role, Task};
+use crate::Task;
+use crate::ha::{EtcdClient, LockStatus};
+use crate::node::{CONTROL_PLANE_LABEL, ETCD_LABEL};
 
 const LEASE: &str = "leases/hepto-masters";
-const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
+
+fn member(name: &str) -> Value {
+    let url = format!("https://{}:2380", api(name).ip());
+    json!({ "name": format!("{name}-1a2b3c4d"), "peerURLs": [url] })
+}
+
+fn set_members(cluster: &Cluster, members: &[Value]) {
+    let list = json!({ "members": members });
+    cluster.inject("member/list", Fault::Respond(200, list));
+}
 
 fn etcd_cluster() -> Cluster {
     let cluster = cluster(THREE_MASTERS);
-    for name in THREE_MASTERS.split(' ') {
-        let member = json!({
-            "metadata": {
-                "labels": { ETCD_LABEL: "true" },
-                "annotations": { "etcd.k3s.cattle.io/node-name": format!("{name}-1a2b3c4d") },
-            },
-            "status": { "conditions": [{ "type": "EtcdIsVoter", "status": "True" }] },
-        });
-        cluster.patch(&format!("nodes/{name}"), member);
-    }
+    let members: Vec<_> = THREE_MASTERS.split(' ').map(member).collect();
+    set_members(&cluster, &members);
     cluster
+}
+
+/// In the mock, a node's etcd has the address of its API server.
+fn lock_restart(node: &TestNode) -> Task<LockStatus> {
+    let etcd = node.context.client_for([node.context.target.local_api]);
+    node.kube.lock_restart(EtcdClient(etcd))
 }
 
 async fn assert_waits_for(lock: &mut Task<LockStatus>, prefix: &str) {
@@ -49,9 +54,9 @@ async fn masters_restart_one_at_a_time() {
     let cluster = etcd_cluster();
     let [mars, venus] =
         ["mars", "venus"].map(|name| TestNode::start(&cluster, name, THREE_MASTERS));
-    let mut first = mars.kube.lock_restart();
+    let mut first = lock_restart(&mars);
     assert_eq!(time_to_acquire(&mut first).await, 0);
-    let mut second = venus.kube.lock_restart();
+    let mut second = lock_restart(&venus);
     assert_waits_for(&mut second, "mars has finished").await;
     // mars renews the Lease through the other masters while its k3s is down.
     cluster.stop(api("mars"));
@@ -75,7 +80,7 @@ async fn lock_interoperates_with_an_earlier_release() {
     };
     renew();
     let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
-    let mut lock = mars.kube.lock_restart();
+    let mut lock = lock_restart(&mars);
     assert_waits_for(&mut lock, "venus has finished").await;
     for _ in 0..20 {
         pass(10).await;
@@ -96,16 +101,16 @@ async fn waits_for_the_lock_are_bounded() {
     let cluster = etcd_cluster();
     let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
     cluster.stop(api("ceres"));
-    let mut lock = mars.kube.lock_restart();
+    let mut lock = lock_restart(&mars);
     assert_waits_for(&mut lock, "ceres serves").await;
     assert_eq!(time_to_acquire(&mut lock).await, 900);
     cluster.stop(api("mars"));
-    let mut lock = mars.kube.lock_restart();
+    let mut lock = lock_restart(&mars);
     assert_waits_for(&mut lock, "it serves again").await;
     assert_eq!(time_to_acquire(&mut lock).await, 180);
     cluster.stop(api("venus"));
-    let mut lock = mars.kube.lock_restart();
-    assert_waits_for(&mut lock, "the cluster's API responds").await;
+    let mut lock = lock_restart(&mars);
+    assert_waits_for(&mut lock, "it serves again").await;
     assert_eq!(time_to_acquire(&mut lock).await, 180);
 }
 
@@ -114,11 +119,11 @@ async fn briefly_unready_master_does_not_restart_beside_the_holder() {
     let cluster = etcd_cluster();
     let [mars, venus] =
         ["mars", "venus"].map(|name| TestNode::start(&cluster, name, THREE_MASTERS));
-    let mut first = mars.kube.lock_restart();
+    let mut first = lock_restart(&mars);
     assert_eq!(time_to_acquire(&mut first).await, 0);
     cluster.stop(api("mars"));
     cluster.stop(api("venus"));
-    let mut second = venus.kube.lock_restart();
+    let mut second = lock_restart(&venus);
     assert_waits_for(&mut second, "it serves again").await;
     pass(30).await;
     cluster.clear(api("venus"));
@@ -131,9 +136,9 @@ async fn broken_master_restarts_while_the_holder_waits_for_it() {
     let [mars, venus] =
         ["mars", "venus"].map(|name| TestNode::start(&cluster, name, THREE_MASTERS));
     cluster.stop(api("venus"));
-    let mut first = mars.kube.lock_restart();
+    let mut first = lock_restart(&mars);
     assert_waits_for(&mut first, "venus serves").await;
-    let mut second = venus.kube.lock_restart();
+    let mut second = lock_restart(&venus);
     assert_waits_for(&mut second, "it serves again").await;
     assert_eq!(time_to_acquire(&mut second).await, 10);
 }
@@ -141,58 +146,61 @@ async fn broken_master_restarts_while_the_holder_waits_for_it() {
 #[tokio::test(start_paused = true)]
 async fn lock_waits_for_a_joining_master() {
     let cluster = etcd_cluster();
-    let members = json!({ "members": [{ "name": "mars-1a2b3c4d" }, { "name": "pluto-1a2b3c4d" }] });
-    cluster.inject("/db/info", Fault::Respond(200, members));
+    let mut learner = member("venus");
+    learner["isLearner"] = true.into();
+    set_members(&cluster, &[member("mars"), learner]);
     let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
-    assert_waits_for(&mut mars.kube.lock_restart(), "pluto serves").await;
+    assert_waits_for(&mut lock_restart(&mars), "venus serves").await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn master_leaves_once_another_confirms_its_removal() {
+async fn lock_does_not_wait_for_a_listed_master_that_is_no_member() {
     let cluster = etcd_cluster();
-    let ceres = TestNode::start_as(Role::Master, &cluster, "ceres", "mars venus");
-    let has_left = Arc::new(AtomicBool::new(false));
-    let marker = has_left.clone();
-    let mut task = ceres.kube.leave_etcd(Datastore {
-        member: Box::new(|| LocalMember {
-            name: "ceres-1a2b3c4d".into(),
-            is_removed: false,
-        }),
-        record_left: Box::new(move || {
-            marker.store(true, Ordering::Relaxed);
-            Ok(())
-        }),
-    });
-    let waiting = Progress::Waiting(text!(k3s_leaving_removal));
-    assert_eq!(task.recv().await, Some(waiting));
-    let annotations = &cluster.get("nodes/ceres")["metadata"]["annotations"];
-    assert_eq!(annotations["etcd.k3s.cattle.io/remove"], "true");
-    assert_eq!(cluster.get(LEASE)["spec"]["holderIdentity"], "ceres");
-    assert!(!has_left.load(Ordering::Relaxed));
-    let removed = json!({ "etcd.k3s.cattle.io/removed-node-name": "ceres-1a2b3c4d" });
-    cluster.set("nodes/ceres", "metadata.annotations", removed);
+    set_members(&cluster, &[member("mars"), member("venus")]);
     cluster.stop(api("ceres"));
-    assert_eq!(task.recv().await, Some(Progress::Left));
-    assert!(has_left.load(Ordering::Relaxed));
-    assert!(label(&cluster, "ceres", ETCD_LABEL).is_null());
-    assert!(cluster.get(LEASE)["spec"]["holderIdentity"].is_null());
+    let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
+    assert_eq!(time_to_acquire(&mut lock_restart(&mars)).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn learner_is_promoted_and_the_job_exits() {
-    let cluster = etcd_cluster();
-    let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
-    let list = json!({ "members": [{ "ID": "7", "name": "pluto-1a2b3c4d", "isLearner": true }] });
-    cluster.inject("member/list", Fault::Respond(200, list));
-    cluster.inject("member/promote", Fault::Respond(200, json!({})));
-    let etcd = mars.context.client_for([api("mars")]);
-    let joining = names("pluto");
-    let becomes_voter = async {
-        pass(2).await;
-        cluster.inject("member/list", Fault::Respond(200, json!({})));
-    };
-    tokio::join!(learner::run(&etcd, &joining), becomes_voter);
-    assert!((1..=2).contains(&cluster.count("POST /v3/cluster/member/promote")));
+async fn former_master_loses_its_labels_and_pods_once_it_has_left_etcd() {
+    let cluster = cluster(THREE_MASTERS);
+    let labels = json!({ ETCD_LABEL: "true", CONTROL_PLANE_LABEL: "true" });
+    for name in THREE_MASTERS.split(' ') {
+        cluster.set(&format!("nodes/{name}"), "metadata.labels", labels.clone());
+    }
+    let spec = json!({
+        "nodeName": "ceres", "nodeSelector": { CONTROL_PLANE_LABEL: "true" }, "containers": [],
+    });
+    let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "a", "uid": "a", "controller": true });
+    let metadata = json!({ "namespace": "kube-system", "ownerReferences": [owner] });
+    cluster.put(
+        "pods/operator",
+        json!({ "metadata": metadata, "spec": spec }),
+    );
+    let metadata = json!({ "namespace": "kube-system" });
+    cluster.put("pods/bare", json!({ "metadata": metadata, "spec": spec }));
+    let mars = TestNode::start(&cluster, "mars", "mars");
+    for members in [None, Some(names(THREE_MASTERS))] {
+        mars.kube.set_etcd_members(members);
+        pass(60).await;
+        assert_eq!(label(&cluster, "ceres", CONTROL_PLANE_LABEL), "true");
+    }
+
+    mars.kube.set_etcd_members(Some(names("mars venus")));
+    pass(60).await;
+    assert!(label(&cluster, "ceres", CONTROL_PLANE_LABEL).is_null());
+    assert_eq!(label(&cluster, "venus", ETCD_LABEL), "true");
+    assert!(cluster.count("operator/eviction") > 0);
+    assert_eq!(cluster.count("bare/eviction"), 0);
+    let problems = mars.kube.report().problems;
+    assert!(problems[0].message().contains("kube-system/bare"));
+
+    cluster.delete("pods/bare");
+    pass(120).await;
+    assert_eq!(mars.kube.report().problems, []);
+    let annotations = &cluster.get("nodes/ceres")["metadata"]["annotations"];
+    assert!(annotations["hepto-node/demoted-at"].is_null());
 }
 
 #[tokio::test(start_paused = true)]

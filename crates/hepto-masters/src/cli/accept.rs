@@ -8,7 +8,7 @@ use hepto_control::terminal::print;
 
 use super::session::{call, confirm};
 use crate::commands::Command;
-use crate::plan::Survey;
+use crate::survey::{Survey, select};
 
 /// Arguments of `master accept`.
 #[derive(Debug, Args)]
@@ -57,7 +57,7 @@ pub fn run(args: &AcceptArgs) -> anyhow::Result<ExitCode> {
     ];
     if confirm(&plan, args.dry_run, args.yes)? {
         call::<()>(&run, &Command::Consent(true))?;
-        let mut ready = crate::plan::select(survey.nodes.keys(), |name| {
+        let mut ready = select(survey.nodes.keys(), |name| {
             *name != survey.own
                 && survey.reports(name, |state| state.has_consent && !state.is_master)
         });

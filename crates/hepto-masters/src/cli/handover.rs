@@ -3,7 +3,7 @@
 //! current list determines the remaining steps.
 
 mod departure;
-mod steps;
+pub(crate) mod steps;
 
 use std::process::ExitCode;
 use std::thread;
@@ -21,7 +21,8 @@ use self::departure::Departure;
 use self::steps::Handover;
 use super::ChangeOptions;
 use super::session::Session;
-use crate::plan::{self, Survey};
+use crate::plan;
+use crate::survey::Survey;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than the node waits for the other senders.
@@ -52,21 +53,14 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
         anyhow::ensure!(is_known, diagnostic!(E_HANDOVER_NODE::unknown, node));
     }
     let from = args.from.as_ref().unwrap_or(&survey.own);
-    let is_online = |node: &NodeName| survey.state(node).is_some();
-    let handover = Handover::new(&survey.masters, from, new, is_online)?;
-    plan::check(&survey, &handover.intermediate)?;
-    if !handover.intermediate.contains(new) {
-        // No master is removed unless its replacement can join.
-        plan::check(&survey, &handover.target)?;
-    }
+    let handover = Handover::plan(&survey, from, new)?;
     let mut lines = plan::describe(&survey, &handover.target);
     lines.extend(handover.describe());
     if !session.confirm(&lines)? {
         return Ok(ExitCode::SUCCESS);
     }
 
-    let run = &session.run;
-    let (config, _) = node_selection::running_config(run)?;
+    let (config, _) = node_selection::running_config(&session.run)?;
     let has_second_step = handover.intermediate != handover.target;
     if let Err(error) = session.change(&survey.masters, &handover.intermediate) {
         // Another run may be ahead. Even one that was killed may have a proposal in flight.
@@ -88,10 +82,17 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     eprintln!("{new} has replaced {old} as a master");
-    for line in Departure::inspect(run, &config, old)?.advice(old, new) {
+    print_departure(&session, old, new)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints what the cluster still needs `old` for. The commands are for the master `new`.
+pub fn print_departure(session: &Session, old: &NodeName, new: &NodeName) -> anyhow::Result<()> {
+    let (config, _) = node_selection::running_config(&session.run)?;
+    for line in Departure::inspect(&session.run, &config, old)?.advice(old, new) {
         eprintln!("{line}");
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Waits until `node` has this master's notification settings, which a former master erases.

@@ -8,9 +8,10 @@ use hepto_base::name::NodeName;
 use hepto_control::terminal::print;
 use hepto_diagnostic::diagnostic;
 
-use super::handover::wait_for_notification_settings;
+use super::handover::{print_departure, wait_for_notification_settings};
 use super::session::{ChangeOptions, Session};
-use crate::plan::{self, Survey};
+use crate::plan;
+use crate::survey::{Survey, select};
 
 const MAX_MASTERS: usize = 5;
 
@@ -56,7 +57,7 @@ pub fn demote(args: &RoleArgs) -> anyhow::Result<ExitCode> {
     if let Some(node) = args.nodes.iter().find(|node| !is_known(node)) {
         bail!(diagnostic!(E_MASTERS_CANDIDATE::unknown, node));
     }
-    let masters = plan::select(&survey.masters, |name| !args.nodes.contains(name));
+    let masters = select(&survey.masters, |name| !args.nodes.contains(name));
     apply(&session, &survey, &masters)
 }
 
@@ -68,6 +69,9 @@ fn apply(session: &Session, survey: &Survey, masters: &[NodeName]) -> anyhow::Re
         }
         session.change(&survey.masters, masters)?;
         print(format!("Done. Masters: {}\n", masters.join(", ")).as_bytes())?;
+        for old in select(&survey.masters, |name| !masters.contains(name)) {
+            print_departure(session, &old, &masters[0])?;
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -19,7 +19,8 @@ use hepto_master_snapshot::control::request_snapshot;
 use serde::de::DeserializeOwned;
 
 use crate::commands::{Command, Proposal, SERVICE_NAME};
-use crate::plan::{self, Survey};
+use crate::plan;
+use crate::survey::Survey;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -132,6 +133,10 @@ impl Session {
         let own = start
             .state(&start.own)
             .context("the node did not report its own state")?;
+        if own.migration_error.is_some() && start.masters == masters {
+            eprintln!("trying the migration again");
+            node_selection::connect(&self.run)?.reload(COMMAND_TIMEOUT)?;
+        }
         if start.migrates(masters) && own.takes_snapshots {
             eprintln!("taking a snapshot");
             let timeout = self.remaining().max(POLL_INTERVAL);
@@ -206,16 +211,8 @@ impl Session {
                     start.nodes.insert(name.clone(), peer.clone());
                 }
             }
-            let mut steps = plan::pending(&start, survey, masters);
-            if survey.reports(&survey.own, |state| state.has_etcd && state.is_ready) {
-                // A master that has responded during this command leaves by itself.
-                let except = plan::select(start.nodes.keys(), |name| start.state(name).is_some());
-                match call::<Option<NodeName>>(&self.run, &Command::RemoveOffline { except }) {
-                    Ok(member) => steps.extend(member.map(|name| format!("etcd removes {name}"))),
-                    Err(_) => steps.push("the Kubernetes API does not respond".into()),
-                }
-            }
-            Ok(steps)
+            plan::check_migration(survey)?;
+            Ok(plan::pending(&start, survey, masters))
         })?;
         for name in end.nodes.keys() {
             if let Some(error) = end.state(name).and_then(|state| state.error.as_ref()) {
@@ -232,6 +229,7 @@ impl Session {
         mut pending: impl FnMut(&Survey) -> anyhow::Result<Vec<String>>,
     ) -> anyhow::Result<Survey> {
         let mut shown = String::new();
+        let mut has_warned = false;
         let mut complete_polls = 0;
         loop {
             let survey = self.survey();
@@ -239,17 +237,26 @@ impl Session {
                 Ok(survey) => plain_text(&pending(survey)?.join("; ")),
                 Err(_) => format!("{} does not respond", self.run.node),
             };
+            let own = survey.iter().find_map(|survey| survey.state(&survey.own));
+            let quorum_loss = own.and_then(|state| state.quorum_loss.clone());
+            if let Some(loss) = quorum_loss.as_ref().filter(|_| !has_warned) {
+                eprintln!("warning: {loss}");
+            }
+            has_warned = quorum_loss.is_some();
             if steps.is_empty() {
                 complete_polls += 1;
                 if complete_polls >= polls {
                     return survey;
                 }
             } else if self.remaining().is_zero() {
-                let error = diagnostic!(
+                let mut error = diagnostic!(
                     E_MASTERS_TIMEOUT,
                     time = self.options.timeout,
                     pending = steps
                 );
+                if let Some(loss) = quorum_loss {
+                    error = error.with_fix(loss.fix_text().cloned());
+                }
                 bail!(error.with_exit(Exit::NotReady));
             } else {
                 complete_polls = 0;

@@ -1,4 +1,7 @@
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::*;
+use crate::survey::Peer;
 
 const THREE: &str = "mars venus pluto";
 
@@ -30,6 +33,7 @@ fn cluster(masters: &str) -> Survey {
             .collect(),
         masters,
         k3s_versions: BTreeMap::new(),
+        announced: BTreeSet::new(),
     }
 }
 

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use hepto_masters::cli::{accept, roles};
+use hepto_masters::cli::{accept, recover, roles};
 use hepto_setup::cli::{restore, takeover, trust};
 
-use super::{master_snapshot, recover};
+use super::master_snapshot;
 
 /// Subcommands of `master`.
 #[derive(Debug, Subcommand)]

@@ -23,7 +23,6 @@ mod notify;
 mod page;
 mod pause;
 mod peers;
-mod recover;
 pub mod schema;
 mod status;
 #[cfg(test)]

@@ -19,8 +19,12 @@ const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
 const MAX_PER_CODE: usize = 64;
 /// A sender of an earlier release sees no more, and would report the others as resolved.
 const COMPAT_MAX_PER_CODE: usize = 12;
-/// These always lead to another alert: an offline node, or a late backup.
-const REDUNDANT: [Code; 2] = [Code::W_MESH_ALONE, Code::W_BACKUP_FAILED];
+/// These always lead to another alert: an offline node, a late backup, or one master's lost quorum.
+const REDUNDANT: [Code; 3] = [
+    Code::W_MESH_ALONE,
+    Code::W_BACKUP_FAILED,
+    Code::W_K3S_QUORUM,
+];
 /// No other message would reveal that this protection has ended.
 const SENT_HINTS: [Code; 1] = [Code::W_NOTIFY_SENDERS];
 /// Any offline node can cause these, and they do not name it.
@@ -36,7 +40,7 @@ const CAUSED_BY_ANY_NODE: [Code; 3] = [
 const CAUSED_BY_API: &str = "K3S-DEGRADED K3S-SLOW K3S-BACKOFF K3S-MASTER K3S-DNS K3S-HOMES K3S-DEPARTED \
     K3S-BALANCER INGRESS-SYNC OBJECTS VOLUME-FENCED CLUSTER-INVENTORY";
 /// Problems that an outage explains if they name its node, applications or sites.
-const CAUSED_BY_NAMED: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE INGRESS K3S-MASTER K3S-QUORUM \
+const CAUSED_BY_NAMED: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE INGRESS K3S-MASTER \
     MESH-FAMILY NOTIFY-SYNC";
 /// Problems that several nodes may report about the same thing.
 const CLUSTER_WIDE: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE PULL ADMIN UPGRADE MESH NOTIFY \
@@ -98,8 +102,10 @@ impl Conditions {
                 conditions.failed_sandboxes.extend(causes);
             }
         }
-        let masters = status.nodes.iter().filter(|node| node.master).count();
-        conditions.is_api_down = 2 * down.iter().filter(|node| node.master).count() >= masters;
+        let is_voter = |node: &Node| node.is_voter(&status.nodes);
+        let voters = status.nodes.iter().filter(|node| is_voter(node)).count();
+        conditions.is_api_down = 2 * down.iter().filter(|node| is_voter(node)).count() >= voters;
+        conditions.add_quorum_loss(inputs);
         for node in &status.nodes {
             match inputs.reachability(&node.name) {
                 Reachability::Online => conditions.add_problems(node, node.name == status.node),
@@ -125,6 +131,22 @@ impl Conditions {
             }
             !is_muted
         });
+    }
+
+    /// Every node reports it, and no outage explains it: its fix is a command of its own.
+    fn add_quorum_loss(&mut self, inputs: &Inputs) {
+        let mut masters =
+            inputs.status.nodes.iter().filter(|node| {
+                node.master && inputs.reachability(&node.name) == Reachability::Online
+            });
+        let Some(node) = masters.next() else {
+            return;
+        };
+        let mut problems = node.summary.iter().flat_map(|summary| &summary.problems);
+        if let Some(problem) = problems.find(|problem| problem.has_code(Code::W_K3S_QUORUM)) {
+            let condition = (node.name.clone(), problem.clone());
+            self.present.insert(key(&node.name, problem), condition);
+        }
     }
 
     fn add_problems(&mut self, node: &Node, is_own: bool) {

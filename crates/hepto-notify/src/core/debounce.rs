@@ -90,6 +90,7 @@ impl Debouncer {
             let lasted = self.measure(key, revision, is_present, now);
             let (phase, episodes) = next_phase(old, is_present, now);
             let is_upgrade = problem.code == Code::E_UPGRADE_STOPPED.as_str();
+            let is_quorum = problem.has_code(Code::W_K3S_QUORUM);
             let (elapsed, delay) = match (phase, old) {
                 (Phase::Reminder, _) if problem.hint => return,
                 (Phase::Reminder, Some(old)) if !old.is_open() => (lasted, WHILE_FLAPPING),
@@ -99,14 +100,16 @@ impl Debouncer {
                     (lasted, WHILE_FAILING_OVER)
                 }
                 _ if is_event(problem) => (lasted, IMMEDIATE),
-                (Phase::Firing | Phase::Flapping, _) if is_upgrade => (lasted, IMMEDIATE),
+                (Phase::Firing | Phase::Flapping, _) if is_upgrade || is_quorum => {
+                    (lasted, IMMEDIATE)
+                }
                 // A retry may stop again within minutes, which needs another message.
-                (Phase::Resolved, _) if is_upgrade => (lasted, ONLINE),
+                (Phase::Resolved, _) if is_upgrade || is_quorum => (lasted, ONLINE),
                 _ if !is_outage(key) => (lasted, PROBLEM),
                 (Phase::Resolved, _) => (lasted, ONLINE),
                 _ => (lasted, OFFLINE),
             };
-            is_due |= elapsed >= delay.due + margin;
+            is_due |= elapsed >= delay.due + margin || is_quorum && elapsed >= delay.due;
             if elapsed >= delay.early {
                 let alert = Alert {
                     revision: revision.saturating_add(1),

@@ -8,6 +8,7 @@ use hepto_control::node_selection;
 use hepto_diagnostic::diagnostic;
 use hepto_k3s::{api_target, ha};
 use hepto_kube::JsonClient;
+use hepto_kube::feature::ETCD_LABEL;
 use serde_json::{Value, json};
 
 /// k3s may have to be downloaded first.
@@ -115,24 +116,24 @@ fn row(secret: &Value) -> Option<[String; 3]> {
 fn without_etcd(node: &Value, master: &str) -> Option<Value> {
     let mut finalizers = node["metadata"]["finalizers"].as_array()?.clone();
     finalizers.remove(finalizers.iter().position(|name| name == ETCD_FINALIZER)?);
-    let mut labels = json!({ "node-role.kubernetes.io/etcd": null });
-    if text(node, "/metadata/name") != master {
-        labels["node-role.kubernetes.io/control-plane"] = Value::Null;
-        labels["node-role.kubernetes.io/master"] = Value::Null;
-    }
-    let mut annotations = json!({});
+    let mut patch = if text(node, "/metadata/name") != master
+        && !node["metadata"]["labels"][ETCD_LABEL].is_null()
+    {
+        hepto_kube::ha::demotion_patch()
+    } else {
+        json!({ "metadata": { "labels": { ETCD_LABEL: null } } })
+    };
+    patch["metadata"]["finalizers"] = finalizers.into();
     for (key, _) in node["metadata"]["annotations"]
         .as_object()
         .into_iter()
         .flatten()
     {
         if key.starts_with("etcd.k3s.cattle.io/") {
-            annotations[key] = Value::Null;
+            patch["metadata"]["annotations"][key] = Value::Null;
         }
     }
-    Some(
-        json!({ "metadata": { "finalizers": finalizers, "labels": labels, "annotations": annotations } }),
-    )
+    Some(patch)
 }
 
 #[cfg(test)]

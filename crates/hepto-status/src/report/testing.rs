@@ -156,6 +156,7 @@ pub fn sample() -> Status {
             rejected_connections: 0,
         }),
         volumes: Some(sample_volumes()),
+        voters: None,
         ddns: None,
         ingress: None,
         history: Vec::new(),

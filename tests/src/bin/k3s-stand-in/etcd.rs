@@ -14,6 +14,7 @@
 
 mod create;
 mod disk;
+mod member;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::disk::{read, write};
+pub use self::member::Member;
 use crate::api::Registry;
 use crate::client::{self, Auth, basic_auth};
 use crate::config::Config;
@@ -78,6 +80,17 @@ pub struct State {
     /// The CA files, in a join response only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub files: BTreeMap<String, String>,
+}
+
+impl State {
+    fn member_list(&self) -> Vec<Member> {
+        let member = |node: &String| Member {
+            node: node.clone(),
+            name: self.names.get(node).cloned(),
+            is_learner: self.learners.contains(node),
+        };
+        self.members.iter().map(member).collect()
+    }
 }
 
 /// The local etcd member.
@@ -184,15 +197,8 @@ impl Etcd {
         self.state().learners.contains(&self.own)
     }
 
-    /// Returns for each member: node name, member name if it has started, and whether it is a
-    /// learner.
-    pub fn member_list(&self) -> Vec<(String, Option<String>, bool)> {
-        let state = self.state();
-        let member = |node: &String| {
-            let name = state.names.get(node).cloned();
-            (node.clone(), name, state.learners.contains(node))
-        };
-        state.members.iter().map(member).collect()
+    pub fn member_list(&self) -> Vec<Member> {
+        self.state().member_list()
     }
 
     /// Promotes a learner that has started.
@@ -219,6 +225,7 @@ impl Etcd {
                 "re-configuration failed due to not enough started members"
             );
             state.members.remove(node);
+            state.learners.remove(node);
             let name = state.names.remove(node).unwrap_or_default();
             state.removed.insert(node.to_owned(), name);
         } else if remove || state.removed.remove(node).is_none() {
@@ -332,6 +339,7 @@ impl Etcd {
             state.learners.insert(name.to_owned());
             // A cluster reset leaves the names of former members, which would count as started.
             state.names.remove(name);
+            state.removed.remove(name);
             state.changes += 1;
             self.write(&state)?;
         }

@@ -14,12 +14,16 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::config::Config;
+use crate::datastore::Datastore;
 use crate::etcd::{self, State};
 
 /// Directory of scheduled snapshots. The server creates no other snapshot directory.
 const DEFAULT_DIR: &str = "server/db/snapshots";
 /// Length of the SHA-256 digest at the end of a snapshot.
 const DIGEST_BYTES: usize = 32;
+/// Identifies a bbolt database, after the header of its first page.
+const BOLT_MAGIC: u32 = 0xED0C_DAED;
+const BOLT_MAGIC_OFFSET: usize = 16;
 /// Approximate time that k3s takes to see that etcd responds.
 const RESET_DELAY: Duration = Duration::from_secs(1);
 /// Added to the change count by a cluster reset, so that its membership overrides the others'.
@@ -72,7 +76,7 @@ pub fn reset(config: &Config) -> anyhow::Result<()> {
     let flag = dir.join(etcd::RESET_FLAG);
     let mut state = match config.text("cluster-reset-restore-path") {
         Some(from) => {
-            let state = read(Path::new(from))?;
+            let state = read(Path::new(from), &config.data)?;
             let old = dir.join("etcd");
             if old.exists() {
                 let seconds = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
@@ -105,7 +109,7 @@ pub fn reset(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn read(path: &Path) -> anyhow::Result<State> {
+fn read(path: &Path, data: &Path) -> anyhow::Result<State> {
     let bytes = std::fs::read(path)
         .with_context(|| format!("etcd: snapshot path does not exist: {}", path.display()))?;
     let content = bytes
@@ -117,5 +121,15 @@ fn read(path: &Path) -> anyhow::Result<State> {
         *Sha256::digest(content) == *digest,
         "expected sha256 of the snapshot is another"
     );
-    Ok(serde_json::from_slice(content)?)
+    if content.get(BOLT_MAGIC_OFFSET..BOLT_MAGIC_OFFSET + 4) != Some(&BOLT_MAGIC.to_ne_bytes()) {
+        return Ok(serde_json::from_slice(content)?);
+    }
+    // A migration converts kine's table, and the stand-in has its objects in others.
+    let sqlite = Datastore::open(data)?;
+    eprintln!("etcd: took over the nodes of SQLite");
+    Ok(State {
+        nodes: sqlite.nodes()?.unwrap_or_else(|| "{}".into()),
+        registry: serde_json::from_str(&sqlite.registry()?)?,
+        ..State::default()
+    })
 }

@@ -1,4 +1,4 @@
-//! etcd's JSON API for listing and promoting members. It listens on the server's loopback address
+//! etcd's JSON API for listing, promoting and removing members. It listens on the server's loopback address
 //! and requires the etcd client certificate.
 
 use std::path::Path;
@@ -24,8 +24,7 @@ pub fn write_certificates(data: &Path, cas: &CertificateAuthorities) -> anyhow::
     pki::write(&dir.join("server-ca.crt"), &ca)
 }
 
-/// Handles a request. As in protobuf's JSON mapping, 64-bit integers are strings and false values
-/// are omitted.
+/// Handles a request. As in protobuf's JSON mapping, 64-bit integers are strings.
 pub fn handle(etcd: &Etcd, request: &Request) -> Response {
     let certificate = &request.certificate;
     if !certificate
@@ -34,43 +33,34 @@ pub fn handle(etcd: &Etcd, request: &Request) -> Response {
     {
         return response(401, "Unauthorized");
     }
-    let body = request.json();
-    match (request.method.as_str(), request.path.as_str()) {
-        ("POST", "/v3/cluster/member/list") => {
-            let members = etcd.member_list().into_iter().map(|(_, name, is_learner)| {
-                let mut member = json!({ "ID": id(name.as_deref()) });
-                if let Some(name) = name {
-                    member["name"] = name.into();
-                }
-                if is_learner {
-                    member["isLearner"] = true.into();
-                }
-                member
-            });
-            let members: Vec<Value> = members.collect();
-            response(200, json!({ "members": members }))
-        }
-        ("POST", "/v3/cluster/member/promote") => {
-            let mut members = etcd.member_list().into_iter();
-            let found = members.find(|(_, name, _)| body["ID"] == id(name.as_deref()));
-            let Some((node, ..)) = found else {
-                return response(404, "etcdserver: member not found");
-            };
-            match etcd.promote(&node) {
-                Ok(()) => {
-                    eprintln!("etcd: {node} has a vote");
-                    response(200, "{}")
-                }
-                Err(error) => response(400, error),
-            }
-        }
-        _ => response(404, "Not Found"),
+    if !etcd.has_quorum() {
+        return response(503, "etcdserver: request timed out");
     }
-}
-
-/// Derives the member ID from the hexadecimal suffix of the member name.
-fn id(name: Option<&str>) -> String {
-    let digits = name.and_then(|name| name.rsplit_once('-'));
-    let number = digits.and_then(|(_, digits)| u64::from_str_radix(digits, 16).ok());
-    number.unwrap_or_default().to_string()
+    let members = etcd.member_list();
+    let method = request.path.strip_prefix("/v3/cluster/member/");
+    if method == Some("list") {
+        let members = members.iter().map(|member| {
+            let mut json = member.to_json();
+            json["ID"] = member.id().to_string().into();
+            json
+        });
+        return response(200, json!({ "members": members.collect::<Value>() }));
+    }
+    let id = request.json()["ID"].as_str().and_then(|id| id.parse().ok());
+    let member = members.iter().find(|member| Some(member.id()) == id);
+    let (result, outcome) = match (method, member) {
+        (Some("promote"), Some(member)) => (etcd.promote(&member.node), "has a vote"),
+        (Some("remove"), Some(member)) => (etcd.set_removed(&member.node, true), "is removed"),
+        _ => return response(404, "Not Found"),
+    };
+    match result {
+        Ok(()) => {
+            eprintln!(
+                "etcd: {} {outcome}",
+                member.map_or("", |member| &member.node)
+            );
+            response(200, "{}")
+        }
+        Err(error) => response(400, error),
+    }
 }

@@ -39,10 +39,10 @@ fn master_bootstraps_only_after_stable_absence() {
     assert_eq!(harness.report(&Cluster::Absent, 2), []);
     assert_eq!(harness.report(&awaited, 1), []);
     assert_eq!(harness.report(&Cluster::Absent, 5), [Action::Prepare]);
-    assert!(!harness.lifecycle.holds_data());
+    assert!(!harness.lifecycle.holds_data(|| false));
     assert_eq!(harness.event(prepared()), [spawn()]);
     assert_eq!(*harness.lifecycle.join(), Join::Bootstrap);
-    assert!(harness.lifecycle.holds_data());
+    assert!(harness.lifecycle.holds_data(|| false));
     // k3s exits before it has bootstrapped, and the other masters report nothing new.
     harness.event(Event::Spawned { pid: 41 });
     harness.exit("early");
@@ -162,7 +162,7 @@ fn master_with_data_starts_without_peers() {
 fn standalone_master_serves_until_ha_conversion() {
     let standalone = || {
         let harness = ready_master(Membership::Standalone);
-        assert!(harness.lifecycle.holds_data() && !harness.lifecycle.serves());
+        assert!(harness.lifecycle.holds_data(|| false) && !harness.lifecycle.serves());
         harness
     };
     let mut harness = standalone();
@@ -179,8 +179,16 @@ fn standalone_master_serves_until_ha_conversion() {
     let actions = harness.event(Event::Cluster(Cluster::Absent));
     assert_eq!(actions, [SIGTERM]);
     assert_eq!(harness.exit("stopped"), [spawn()]);
-    assert_eq!(*harness.lifecycle.join(), Join::Bootstrap);
-    harness.become_ready(42);
+    assert_eq!(*harness.lifecycle.join(), Join::Reset { from: None });
+    harness.event(Event::Spawned { pid: 42 });
+    assert_eq!(harness.report(&Cluster::Absent, 30), []);
+    let timestamp = Timestamp(9);
+    assert_eq!(
+        harness.event(Event::ResetCompleted { timestamp }),
+        [spawn()]
+    );
+    assert_eq!(*harness.lifecycle.join(), Join::Implicit);
+    harness.become_ready(43);
     assert!(harness.lifecycle.serves());
 
     // The datastore was restored from before the conversion to HA.
@@ -195,6 +203,58 @@ fn standalone_master_serves_until_ha_conversion() {
             .awaited()
             .is_some_and(|message| message.contains("moved aside"))
     );
+}
+
+#[test]
+fn failed_or_hanging_migration_returns_to_sqlite_and_is_not_repeated() {
+    for hangs in [false, true] {
+        let mut harness = ha_node(Role::Server, Membership::Standalone);
+        harness.report(&Cluster::Absent, 5);
+        assert_eq!(harness.event(prepared()), [spawn()]);
+        harness.event(Event::Spawned { pid: 41 });
+        if hangs {
+            assert!(harness.report(&Cluster::Absent, 300).contains(&SIGTERM));
+        }
+        harness.exit("no space left on device");
+        assert_eq!(harness.report(&Cluster::Absent, 5), [spawn()]);
+        assert_eq!(*harness.lifecycle.join(), Join::Implicit);
+        harness.become_ready(42);
+        assert_eq!(harness.event(Event::Cluster(Cluster::Absent)), []);
+        let cause = harness.lifecycle.migration_failure().unwrap().message();
+        assert!(cause.contains(if hangs { "in time" } else { "no space" }));
+    }
+}
+
+#[test]
+fn datastore_is_to_be_moved_aside_only_while_another_master_serves() {
+    let mut harness = ha_node(Role::Server, Membership::Standalone);
+    harness.report(&Cluster::Offline("venus".into()), 1);
+    assert_eq!(harness.event(prepared()), []);
+    assert_eq!(harness.lifecycle.awaited(), Some("venus"));
+}
+
+#[test]
+fn new_master_keeps_its_agent_until_it_can_join() {
+    let mut harness = Harness::with(Role::Server, persisted());
+    harness.lifecycle = harness.lifecycle.with_ha(Membership::None, Join::Implicit);
+    harness.event(Event::Begin);
+    harness.acquire(1);
+    harness.event(Event::Spawned { pid: 41 });
+    let settings = "of a server".into();
+    let changed = true;
+    assert_eq!(harness.event(Event::Prepared { settings, changed }), []);
+    let actions = harness.report(&Cluster::Pending("mars".into()), 3600);
+    assert!(!actions.contains(&SIGTERM));
+    assert_eq!(harness.report(&serving("mars"), 1), [SIGTERM]);
+}
+
+#[test]
+fn learner_claims_data_only_while_it_can_get_its_vote() {
+    let mut harness = ha_node(Role::Server, Membership::Joined);
+    assert!(harness.lifecycle.holds_data(|| false));
+    assert!(!harness.lifecycle.holds_data(|| true));
+    harness.report(&serving("mars"), 1);
+    assert!(harness.lifecycle.holds_data(|| true));
 }
 
 #[test]

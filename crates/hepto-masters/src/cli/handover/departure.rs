@@ -7,7 +7,7 @@ use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection;
 use hepto_status::StatusClient;
 
-/// The state of the cluster after a move.
+/// The state of the cluster after a move or a demotion.
 #[derive(Default)]
 pub struct Departure {
     status: ClusterStatus,
@@ -82,7 +82,7 @@ impl Departure {
         lines.push(format!(
             "- its disk still has the Secrets; finally, on {old}: `hepto-node node uninstall --purge --node {old}`"
         ));
-        lines.push(format!("- once every home has been online since the move, on {new}: `hepto-node node forget {old}`"));
+        lines.push(format!("- once every home has been online since this change, on {new}: `hepto-node node forget {old}`"));
         lines
     }
 

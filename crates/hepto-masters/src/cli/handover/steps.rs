@@ -3,6 +3,9 @@
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use crate::plan;
+use crate::survey::Survey;
+
 /// The two lists of masters that a move passes through. Either may be the current one.
 #[derive(Debug)]
 pub struct Handover {
@@ -13,12 +16,23 @@ pub struct Handover {
 }
 
 impl Handover {
+    /// Returns the steps if the cluster allows them.
+    pub fn plan(survey: &Survey, from: &NodeName, new: &NodeName) -> Result<Handover, Diagnostic> {
+        let handover = Handover::new(&survey.masters, from, new, |node| survey.serves(node))?;
+        plan::check(survey, &handover.intermediate)?;
+        if !handover.intermediate.contains(new) {
+            // No master is removed unless its replacement can join.
+            plan::check(survey, &handover.target)?;
+        }
+        Ok(handover)
+    }
+
     /// Replaces `from` with `new`. If they are the same one of two masters, it replaces the other.
-    pub fn new(
+    fn new(
         masters: &[NodeName],
         from: &NodeName,
         new: &NodeName,
-        is_online: impl Fn(&NodeName) -> bool,
+        serves: impl Fn(&NodeName) -> bool,
     ) -> Result<Handover, Diagnostic> {
         let list = masters.join(", ");
         let has_begun = masters.len().is_multiple_of(2);
@@ -58,11 +72,13 @@ impl Handover {
                 diagnostic!(E_HANDOVER_NODE::agent, node = from, masters = list)
             });
         }
-        // etcd adds no member while one is unreachable.
-        let is_old_offline = masters.len() > 1 && old.is_some_and(|old| !is_online(old));
+        // etcd adds no member while one is down. Of two, the old one may be the only
+        // one with data, and then it must stay until the new one serves.
+        let is_old_down =
+            old.is_some_and(|old| !serves(old)) && without_old(masters).iter().any(&serves);
         // A move back must not wait for a node that cannot join.
         let is_cancelled = masters.first() == Some(new);
-        let intermediate = if is_old_offline || is_cancelled {
+        let intermediate = if is_old_down || is_cancelled {
             without_old(masters)
         } else {
             with_new
@@ -80,10 +96,9 @@ impl Handover {
             return Vec::new();
         };
         let mut lines = Vec::new();
-        if self.intermediate.len() == 2 {
-            let both = self.intermediate.join(" and ");
+        if let [first, second] = &self.intermediate[..] {
             lines.push(format!(
-                "{both} must stay online during the move: the API needs both."
+                "{first} and {second} must stay online during the move: the API needs both. If one is lost, run `hepto-node master recover` on the other."
             ));
         }
         lines.push(format!(

@@ -80,7 +80,10 @@ impl Api {
         if let Some(etcd) = self.etcd()
             && let Some(remove) = metadata["annotations"].get(REMOVE_ANNOTATION)
         {
-            return etcd.set_removed(name, remove == "true");
+            etcd.set_removed(name, remove == "true")?;
+            if !remove.is_null() {
+                return Ok(());
+            }
         }
         let mut nodes = lock(&self.nodes);
         let node = nodes.entry(name.clone()).or_default();

@@ -7,22 +7,14 @@ use anyhow::Context;
 
 use super::{JOIN_PATH, State, TOO_MANY_LEARNERS, post, random_id};
 use crate::config::Config;
-use crate::datastore::Datastore;
 use crate::pki;
 
-/// Creates a cluster, and migrates the nodes from SQLite if there is a database.
+/// Creates a cluster.
 pub fn bootstrap(config: &Config) -> anyhow::Result<State> {
-    let sqlite = config.data.join("server/db/state.db");
-    let mut nodes = None;
-    if sqlite.exists() {
-        nodes = Datastore::open(&config.data)?.nodes()?;
-        std::fs::rename(&sqlite, sqlite.with_extension("db.migrated"))?;
-        eprintln!("etcd: took over the nodes of SQLite");
-    }
     Ok(State {
         cluster: random_id()?,
         members: BTreeSet::from([config.node.clone()]),
-        nodes: nodes.unwrap_or_else(|| "{}".into()),
+        nodes: "{}".into(),
         ..State::default()
     })
 }
