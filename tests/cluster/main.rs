@@ -7,6 +7,7 @@
 mod admin;
 mod apps;
 mod benchmark;
+mod broken_masters;
 mod cases;
 mod certificates;
 mod check;

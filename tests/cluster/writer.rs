@@ -43,7 +43,9 @@ impl Writer {
             .arg(&node.config)
             .args(["proxy", "--unix-socket"])
             .arg(&socket)
-            .stdout(Stdio::null());
+            .stdout(Stdio::null())
+            // It logs each request that fails.
+            .stderr(Stdio::null());
         let proxy = node.home().space().spawn(&mut command);
         let proxy = proxy.map_err(|error| error.to_string())?;
         let writer = Writer { proxy, socket };

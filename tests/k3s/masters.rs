@@ -168,9 +168,6 @@ fn first_master_rejoins_after_losing_its_disk() {
         wait_for_detail(&nodes[0], &["start pluto, venus"]);
         nodes[1].start();
         nodes[2].start();
-        wait_for_one_cluster(&nodes[1..]);
-        wait_for_problem_with(&nodes[0], "W-K3S-BACKOFF", "fix", &["kubectl delete node"]);
-        nodes[1].kubectl(&["delete", "node", "mars"]).unwrap();
         assert_eq!(wait_for_one_cluster(&nodes), id);
         assert!(k3s_log(&nodes[0]).contains("etcd: joined by"));
         nodes.into_iter().for_each(stop_node);

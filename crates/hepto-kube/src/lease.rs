@@ -57,11 +57,20 @@ impl Lease {
 
     /// Acquires or renews the Lease, unless another master holds it.
     pub async fn acquire(&mut self, client: &Client) -> Result<Holder, Error> {
+        self.acquire_among(client, |_| true).await
+    }
+
+    /// Like [`Lease::acquire`], but takes it at once from a holder that is no longer a master.
+    pub async fn acquire_among(
+        &mut self,
+        client: &Client,
+        is_master: impl Fn(&str) -> bool,
+    ) -> Result<Holder, Error> {
         let api = Api::<Object>::default_namespaced(client.clone());
         let lease = api.get_opt(self.name).await?;
         let holder = lease.as_ref().map_or("", holder);
         let version = lease.as_ref().and_then(ResourceExt::resource_version);
-        let is_held = !holder.is_empty() && !holder.ends_with(STANDBY_SUFFIX);
+        let is_held = !holder.is_empty() && !holder.ends_with(STANDBY_SUFFIX) && is_master(holder);
         let must_wait =
             holder != self.identity && (self.identity.ends_with(STANDBY_SUFFIX) || is_held);
         if must_wait && !self.is_expired(version.as_deref().unwrap_or_default(), Instant::now()) {

@@ -2,8 +2,8 @@
 
 use crate::report::run;
 use crate::{
-    TEST_TIMEOUT, admin, certificates, defragmentation, masters, masters_change, masters_reset,
-    privileges, reconcilers, server_settings,
+    TEST_TIMEOUT, admin, broken_masters, certificates, defragmentation, masters, masters_change,
+    masters_reset, privileges, reconcilers, server_settings,
 };
 
 #[test]
@@ -91,6 +91,20 @@ fn masters_at_new_addresses() {
 #[test]
 fn masters_change() {
     run("The masters change", TEST_TIMEOUT, masters_change::check);
+}
+
+#[test]
+fn broken_masters_are_replaced() {
+    run("Broken masters", TEST_TIMEOUT, broken_masters::check);
+}
+
+#[test]
+fn masters_are_added_after_new_keys() {
+    run(
+        "Masters after new keys",
+        TEST_TIMEOUT,
+        broken_masters::after_new_keys,
+    );
 }
 
 #[test]

@@ -24,8 +24,16 @@ use crate::state::{Nodes, State};
 
 /// Holds the Unix time at which the node lost its labels, until its pods have followed.
 const DEMOTED_ANNOTATION: &str = "hepto-node/demoted-at";
-/// k3s's annotations of an etcd member, without their prefix.
-const MEMBER_ANNOTATIONS: [&str; 4] = ["node-name", "node-address", "remove", "removed-node-name"];
+/// What k3s adds to a server's Node.
+const SERVER_ANNOTATIONS: [&str; 7] = [
+    "etcd.k3s.cattle.io/node-name",
+    "etcd.k3s.cattle.io/node-address",
+    "etcd.k3s.cattle.io/remove",
+    "etcd.k3s.cattle.io/removed-node-name",
+    "etcd.k3s.cattle.io/local-snapshots-timestamp",
+    "etcd.k3s.cattle.io/s3-snapshots-timestamp",
+    "k3s.io/encryption-config-hash",
+];
 /// k3s updates this condition only while the Node has [`ETCD_LABEL`].
 const VOTER_CONDITION: &str = "EtcdIsVoter";
 
@@ -92,8 +100,8 @@ pub fn demotion_patch() -> Value {
     let labels = ROLE_LABELS.map(|label| (label.to_owned(), Value::Null));
     let labels: Map<_, _> = labels.into_iter().collect();
     let mut annotations = json!({ DEMOTED_ANNOTATION: Timestamp::now().0.to_string() });
-    for name in MEMBER_ANNOTATIONS {
-        annotations[format!("etcd.k3s.cattle.io/{name}")] = Value::Null;
+    for name in SERVER_ANNOTATIONS {
+        annotations[name] = Value::Null;
     }
     json!({ "metadata": { "labels": labels, "annotations": annotations } })
 }

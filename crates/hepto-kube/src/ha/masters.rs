@@ -65,6 +65,11 @@ impl Masters {
         self.is_ready(self.context.target.local_api).await
     }
 
+    /// Returns whether another member has this name.
+    pub fn has_member(&self, name: &str) -> bool {
+        self.others.iter().any(|member| member.name == name)
+    }
+
     /// Returns the number of other members.
     pub fn other_count(&self) -> usize {
         self.others.len()

@@ -98,7 +98,10 @@ impl RestartLock {
             return Ok(self.acquire_without_lease(now).await);
         }
         self.not_serving_since = None;
-        if let Holder::Other(holder) = self.lease.acquire(&self.masters.any()).await? {
+        // A master that has removed itself from etcd may have been unable to release it.
+        let client = self.masters.any();
+        let is_member = |holder: &str| self.masters.has_member(holder);
+        if let Holder::Other(holder) = self.lease.acquire_among(&client, is_member).await? {
             return Ok(LockStatus::Waiting(format!(
                 "{holder} has finished: masters stop k3s one at a time"
             )));

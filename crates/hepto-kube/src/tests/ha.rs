@@ -154,9 +154,10 @@ async fn lock_waits_for_a_joining_master() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lock_does_not_wait_for_a_listed_master_that_is_no_member() {
+async fn lock_does_not_wait_for_a_master_that_is_no_member() {
     let cluster = etcd_cluster();
     set_members(&cluster, &[member("mars"), member("venus")]);
+    cluster.put(LEASE, json!({ "spec": { "holderIdentity": "ceres" } }));
     cluster.stop(api("ceres"));
     let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
     assert_eq!(time_to_acquire(&mut lock_restart(&mars)).await, 0);

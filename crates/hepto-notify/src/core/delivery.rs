@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hepto_base::{Backoff, Timestamp};
+use hepto_diagnostic::Code;
 use serde::{Deserialize, Serialize};
 
 use super::alerts::{Alert, Phase, is_outage};
@@ -87,7 +88,9 @@ impl Notifier {
             if name != HEARTBEAT {
                 pending = self.state.alerts.pending(name);
                 let delay = self.rank(&pending) * FAILOVER_DELAY;
-                is_due = now >= self.connected_at + SYNC_DELAY + delay
+                // A change of masters reloads every node, just before the quorum is most at risk.
+                let is_urgent = pending.iter().any(|(_, alert)| is_quorum_loss(alert));
+                is_due = (is_urgent || now >= self.connected_at + SYNC_DELAY + delay)
                     && pending.iter().any(|(_, alert)| alert.age(now) >= delay);
                 if pending.is_empty() {
                     self.state.retries.remove(name);
@@ -190,4 +193,9 @@ impl Notifier {
             }
         }
     }
+}
+
+fn is_quorum_loss(alert: &Alert) -> bool {
+    let problem = alert.problem.as_ref();
+    alert.is_open() && problem.is_some_and(|problem| problem.has_code(Code::W_K3S_QUORUM))
 }
