@@ -139,3 +139,34 @@ fn masters_change_without_config_edits_and_offline_nodes_follow() {
         nodes.into_iter().for_each(stop_node);
     });
 }
+
+#[test]
+fn broken_masters_are_demoted_and_promoted_again() {
+    isolated_for(minutes(6), || {
+        let (_lab, mut nodes) = crate::masters::cluster(&[]);
+        nodes.iter_mut().for_each(Node::start);
+        let id = wait_for_one_cluster(&nodes);
+        let voters = |node: &Node| node.status().unwrap()["voters"].to_string();
+        let demote_and_promote = |nodes: &[Node], repair: &dyn Fn()| {
+            master(&nodes[0], "demote pluto --yes --timeout=60s").success();
+            assert_eq!(voters(&nodes[0]), r#"["mars","venus"]"#);
+            repair();
+            until(TIMEOUT, "pluto is an agent", || {
+                !node_path(&nodes[2], "rancher/server").exists()
+            });
+            wait_until_promotable(&nodes[0], &nodes[2]);
+            master(&nodes[2], "accept --yes").success();
+            master(&nodes[0], "promote pluto --yes").success();
+            assert_eq!(voters(&nodes[0]), r#"["mars","pluto","venus"]"#);
+            assert_eq!(wait_for_one_cluster(nodes), id);
+        };
+
+        nodes[2].run(&["pause"]).success();
+        demote_and_promote(&nodes, &|| drop(nodes[2].run(&["resume"]).success()));
+        nodes[2].shut_down();
+        fs::remove_dir_all(node_path(&nodes[2], "rancher/server/db")).unwrap();
+        nodes[2].start();
+        demote_and_promote(&nodes, &|| {});
+        nodes.into_iter().for_each(stop_node);
+    });
+}

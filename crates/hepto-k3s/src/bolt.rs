@@ -144,6 +144,12 @@ impl Database {
         entries.unwrap_or_default()
     }
 
+    /// Whether the bucket at a path of keys exists, and has no entries.
+    pub fn is_empty(&self, path: &[&str]) -> bool {
+        let entries = self.get(path).and_then(|bucket| self.entries(&bucket));
+        entries.is_some_and(|entries| entries.is_empty())
+    }
+
     fn entries(&self, bucket: &[u8]) -> Option<Vec<Entry>> {
         let mut entries = Vec::new();
         self.visit(bucket, &mut |entry| {

@@ -108,6 +108,9 @@ fn prepare_join(directory: &Path, damage: Option<Diagnostic>) -> Result<(), Erro
     }
     let damage = match damage {
         Some(damage) => damage,
+        None if ha::is_blank(directory) => {
+            damaged(&member_directory(directory), "its join was interrupted")
+        }
         None if ha::has_etcd(directory) => return Ok(()),
         None => missing(directory),
     };

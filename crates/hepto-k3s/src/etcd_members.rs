@@ -34,5 +34,7 @@ pub fn lacks_vote(directory: &Path, node: &str) -> bool {
     }
     let members = stored(directory);
     let is_own_vote = |member: &EtcdMember| member.node() == Some(node) && !member.is_learner;
-    ha::is_removed(directory) || !members.is_empty() && !members.iter().any(is_own_vote)
+    ha::is_removed(directory)
+        || ha::is_blank(directory)
+        || !members.is_empty() && !members.iter().any(is_own_vote)
 }

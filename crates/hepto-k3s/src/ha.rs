@@ -10,10 +10,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::argument::Join;
+use super::bolt::Database;
 use super::config_files::{CREATED_BY_HEPTO_MARKER, ConfigDir};
 use super::lifecycle::Membership;
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
-use super::{Error, config_files, datastore, migration};
+use super::{Error, config_files, datastore, etcd_version, migration};
 use crate::Role;
 
 /// etcd's directory, relative to k3s's data directory.
@@ -134,7 +135,7 @@ pub fn membership(directory: &Path, role: Role) -> Membership {
     match role {
         Role::Agent if data(directory, AGENT_CERTIFICATE).exists() => Membership::Joined,
         Role::Agent => Membership::None,
-        Role::Server if has_etcd(directory) => Membership::Joined,
+        Role::Server if has_etcd(directory) && !is_blank(directory) => Membership::Joined,
         Role::Server if has_sqlite(directory) => Membership::Standalone,
         Role::Server if is_bootstrapping(directory) => Membership::Bootstrapping,
         Role::Server => Membership::None,
@@ -200,6 +201,13 @@ pub fn has_etcd(directory: &Path) -> bool {
     data(directory, WAL_DIR).is_dir() && !migration::is_pending(directory)
 }
 
+/// Returns whether a joining member has received nothing yet. After a restart, it would know no
+/// peer, and wait for ever.
+pub(crate) fn is_blank(directory: &Path) -> bool {
+    let database = Database::open(&etcd_version::database(directory));
+    database.is_some_and(|database| database.is_empty(&["members"]))
+}
+
 /// Returns whether there is a SQLite datastore.
 pub fn has_sqlite(directory: &Path) -> bool {
     datastore::path(directory).exists()
@@ -252,6 +260,18 @@ mod tests {
         fs::remove_dir(sqlite).expect("lose it");
         let aside = set_aside(node.path()).expect("moved").expect("a new path");
         assert!(aside.join("tls").exists());
+    }
+
+    #[test]
+    fn member_that_has_received_nothing_joins_again() {
+        let node = node_with_dir(WAL_DIR);
+        let path = node.path();
+        let members = [("members", hepto_tests::BoltValue::Bucket(Vec::new()))];
+        hepto_tests::write_bolt_database(&etcd_version::database(path), &members);
+        assert_eq!(membership(path, Role::Server), Membership::None);
+        let join = Join::Via("mars".parse().expect("a name"));
+        crate::datastore_guard::admit(path, &join, None).expect("it may join");
+        assert!(!has_etcd(path));
     }
 
     #[test]

@@ -258,8 +258,8 @@ fn check_matches_config(config: &Config, contents: &Contents) -> Result<(), Diag
     let cluster = config.cluster.name.as_str();
     let node = config.node.name.as_str();
     if metadata.cluster == cluster && metadata.node == node {
-        // The reverse is fine: a master that is alone again keeps its etcd.
-        if contents.kind == Datastore::Etcd || !config.cluster.masters.is_ha() {
+        // The first master migrates SQLite again, unless another master has etcd data.
+        if contents.kind == Datastore::Etcd || *config.cluster.masters.first() == config.node.name {
             return Ok(());
         }
         return Err(diagnostic!(E_SNAPSHOT_MASTERS).with_exit(Exit::BadConfig));

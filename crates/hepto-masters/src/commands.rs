@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hepto_base::name::NodeName;
+use hepto_cluster_status::Node;
 use hepto_config::master_state::{ListedMaster, MasterList};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::{api_target, migration};
 use hepto_kube::JsonClient;
-use hepto_service::{MeshReport, Responder, View};
+use hepto_service::{MeshReport, Peer, Responder, View};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -61,13 +62,9 @@ pub fn run(
             let peers = view.peers.clone();
             let nodes = view
                 .cluster_status()
-                .into_iter()
-                .flat_map(|status| status.nodes);
-            let versions = nodes
-                .filter_map(|node| Some((node.name, node.k3s_version?)))
-                .collect();
+                .map_or(Vec::new(), |status| status.nodes);
             runtime
-                .spawn(async move { responder.respond(Ok(survey(&local, peers, versions).await)) });
+                .spawn(async move { responder.respond(Ok(survey(&local, &peers, &nodes).await)) });
         }
         Command::Deliver(node) => {
             runtime.spawn(async move { responder.respond(deliver(&local, &node).await) });
@@ -81,12 +78,8 @@ pub fn run(
     }
 }
 
-async fn survey(
-    local: &Local,
-    peers: Vec<hepto_service::Peer>,
-    k3s_versions: BTreeMap<String, String>,
-) -> Survey {
-    observation::refresh_etcd(local, &peers).await;
+async fn survey(local: &Local, peers: &[Peer], nodes: &[Node]) -> Survey {
+    observation::refresh_etcd(local, peers).await;
     let mut own = local.report();
     // During a migration, the datastore belongs to that.
     let may_migrate = own.listed.len() == 1 || own.migration_error.is_some();
@@ -96,9 +89,14 @@ async fn survey(
         let checked = spawn_blocking(move || migration::check(&directory, &args)).await;
         own.obstacle = checked.ok().and_then(Result::err);
     }
-    let survey = observation::survey(local, own, &peers, Attempts::Several).await;
+    let survey = observation::survey(local, own, peers, Attempts::Several).await;
+    let version = |node: &Node| Some((node.name.clone(), node.k3s_version.clone()?));
+    let ingress = nodes
+        .iter()
+        .filter(|node| node.reports(|summary| summary.ingress_active || summary.ingress_standby));
     Survey {
-        k3s_versions,
+        k3s_versions: nodes.iter().filter_map(version).collect(),
+        ingress: ingress.map(|node| node.name.clone()).collect(),
         ..survey
     }
 }

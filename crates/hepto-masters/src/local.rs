@@ -11,7 +11,7 @@ use hepto_base::sync::lock;
 use hepto_config::master_state::{self, Grant, MasterList, MasterState};
 use hepto_config::{ClusterSecret, Config, FirewallMode, MIN_MASTER_MEMORY};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_k3s::{Role, datastore_guard, etcd_members, ha};
+use hepto_k3s::{Role, cluster_reset, datastore_guard, etcd_members, ha};
 use hepto_k3s_settings::role_args;
 use hepto_k3s_settings::server_settings::ServerSettings;
 use hepto_kube::ha::EtcdClient;
@@ -201,6 +201,7 @@ impl Local {
     pub fn report(&self) -> NodeState {
         let state = lock(&self.state).clone();
         let workload = lock(&self.workload).clone();
+        let warnings = lock(&self.reconciler).problems(Instant::now());
         let has_etcd = self.has_etcd();
         let has_sqlite = ha::has_sqlite(&self.directory) && !has_etcd;
         let obstacle = if self.is_master() {
@@ -228,6 +229,8 @@ impl Local {
             has_etcd,
             has_sqlite,
             is_removed: ha::is_removed(&self.directory),
+            lacks_vote: etcd_members::lacks_vote(&self.directory, &self.name),
+            is_resetting: cluster_reset::is_requested(&self.directory),
             etcd: lock(&self.etcd).clone().filter(|_| has_etcd),
             has_consent: state.has_consent,
             has_grant: state.grant.is_some(),
@@ -236,7 +239,7 @@ impl Local {
             obstacle,
             error: lock(&self.error).clone(),
             migration_error: self.migration_error(),
-            quorum_loss: lock(&self.reconciler).quorum_loss(Instant::now()),
+            warning: warnings.into_iter().next(),
         }
     }
 

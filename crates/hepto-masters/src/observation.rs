@@ -1,6 +1,6 @@
 //! Collects a [`Survey`]: from the local etcd, and from the other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -67,6 +67,7 @@ pub async fn survey(
         masters,
         nodes,
         k3s_versions: BTreeMap::new(),
+        ingress: BTreeSet::new(),
         announced: serving.map(|peer| peer.name.clone()).collect(),
     }
 }

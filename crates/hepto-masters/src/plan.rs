@@ -183,6 +183,9 @@ pub fn describe(survey: &Survey, masters: &[NodeName]) -> Vec<String> {
     }
     for node in select(&survey.masters, |name| !masters.contains(name)) {
         lines.push(format!("{node} leaves etcd and becomes an agent. Its disk keeps the cluster key and today's Secrets."));
+        if survey.ingress.contains(node.as_str()) {
+            lines.push(format!("{node} then STOPS serving websites, unless it was approved as an agent. `hepto-node ingress enable` approves it."));
+        }
     }
     match masters.len() {
         1 => lines.push(format!(
@@ -251,9 +254,8 @@ fn step_of_master(
     let had_vote = start
         .current_etcd()
         .is_some_and(|etcd| etcd.has_voter(node));
-    let is_down = |survey: &Survey| !survey.reports(node, |state| !state.is_paused);
     let is_served = masters.iter().any(|node| now.serves(node));
-    if had_vote && is_down(start) && is_down(now) && is_served {
+    if had_vote && start.is_down(node) && now.is_down(node) && is_served {
         return None;
     }
     let step = match now.state(node) {

@@ -8,7 +8,8 @@ use crate::survey::{Survey, select};
 /// Returns `W-K3S-QUORUM` if too few voters run. Its fix works in this state.
 pub fn loss(survey: &Survey) -> Option<Diagnostic> {
     let is_served = survey.masters.iter().any(|node| survey.serves(node));
-    if is_served || survey.current_etcd().is_some() {
+    let is_resetting = survey.states().any(|(_, state)| state.is_resetting);
+    if is_served || is_resetting || survey.current_etcd().is_some() {
         return None;
     }
     let voters = voters(survey)?;
@@ -24,7 +25,7 @@ pub fn loss(survey: &Survey) -> Option<Diagnostic> {
         W_K3S_QUORUM,
         count = needed,
         nodes = missing.join(", "),
-        otherwise = last_resort(survey, &voters)
+        otherwise = last_resort(survey)
     ))
 }
 
@@ -40,17 +41,23 @@ fn voters(survey: &Survey) -> Option<Vec<NodeName>> {
         _ if has_sqlite || !survey.reports(&survey.own, |state| state.has_been_ready) => None,
         // No member responds, or only those of an earlier release. Nodes without data have no vote.
         _ => {
-            let is_empty = |node: &NodeName| survey.reports(node, |state| !state.has_etcd);
-            Some(select(&survey.masters, |node| !is_empty(node))).filter(|nodes| !nodes.is_empty())
+            let is_empty = |node: &NodeName| survey.reports(node, |state| !state.knows_own_vote());
+            let voters = select(&survey.masters, |node| !is_empty(node));
+            // If all are empty, the first has lost the only copy.
+            Some(if voters.is_empty() {
+                survey.masters[..1].to_vec()
+            } else {
+                voters
+            })
         }
     }
 }
 
 /// Returns what to do if the missing voters never return.
-fn last_resort(survey: &Survey, voters: &[NodeName]) -> Text {
+pub(crate) fn last_resort(survey: &Survey) -> Text {
     let mut survivors = select(&survey.masters, |node| {
-        survey.is_old_release(node) && voters.contains(node)
-            || survey.reports(node, |state| state.is_master && state.knows_own_vote(node))
+        survey.is_old_release(node)
+            || survey.reports(node, |state| state.is_master && state.knows_own_vote())
     });
     survivors.sort_by_key(|node| survey.reports(node, |state| state.is_paused));
     match survivors.first() {
@@ -66,7 +73,7 @@ fn last_resort(survey: &Survey, voters: &[NodeName]) -> Text {
 /// `E-RECOVER-ROLE` unless it is a voter, and `E-RECOVER-REACHED` while another one runs.
 pub fn check_recovery(survey: &Survey) -> Result<(), Diagnostic> {
     let own = &survey.own;
-    if !survey.reports(own, |state| state.is_master && state.knows_own_vote(own)) {
+    if !survey.reports(own, |state| state.is_master && state.knows_own_vote()) {
         return Err(with_next_step(diagnostic!(E_RECOVER_ROLE), survey));
     }
     let etcd = survey.state(own).and_then(|state| state.etcd.as_ref());
@@ -74,7 +81,7 @@ pub fn check_recovery(survey: &Survey) -> Result<(), Diagnostic> {
         let has_vote = etcd.map_or(survey.masters.contains(node), |etcd| etcd.has_voter(node));
         // This master may not have applied the last promotion.
         let runs = survey.reports(node, |state| {
-            state.can_vote() && (has_vote || state.etcd.is_some() && state.knows_own_vote(node))
+            state.can_vote() && (has_vote || state.etcd.is_some() && state.knows_own_vote())
         });
         node != own && (runs || survey.serves(node) || has_vote && survey.is_old_release(node))
     });
@@ -89,6 +96,9 @@ pub(crate) fn with_next_step(error: Diagnostic, survey: &Survey) -> Diagnostic {
     let serving = select(&survey.masters, |node| survey.serves(node));
     if !serving.is_empty() {
         return error.with_fix(text!(masters_fix_elsewhere, masters = serving.join(" or ")));
+    }
+    if survey.reports(&survey.own, |state| state.is_paused) {
+        return error.with_fix(text!(masters_fix_resume, node = survey.own));
     }
     match loss(survey) {
         Some(loss) => error.with_fix(loss.fix_text().cloned()),

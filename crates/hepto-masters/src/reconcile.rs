@@ -19,6 +19,8 @@ const FAILURE_DELAY: Duration = Duration::from_secs(15);
 const QUORUM_WARNING_DELAY: Duration = Duration::from_secs(10);
 /// Leaving etcd takes less time unless it is blocked.
 const LEAVE_WARNING_DELAY: Duration = Duration::from_secs(30);
+/// Longer than a reboot.
+const BLOCKED_WARNING_DELAY: Duration = Duration::from_secs(120);
 /// Longer than the masters need to join one after the other.
 const MISMATCH_WARNING_DELAY: Duration = Duration::from_secs(300);
 
@@ -60,6 +62,7 @@ pub struct Reconciler {
     failing: BTreeMap<u64, Instant>,
     quorum_loss: Delayed,
     leaving: Delayed,
+    blocked: Delayed,
     mismatch: Delayed,
 }
 
@@ -72,7 +75,7 @@ impl Reconciler {
         self.observe(survey, etcd, now);
         let departure = (own.has_etcd && !own.is_master).then(|| departure(survey, own));
         let precondition = departure.clone().and_then(Result::err);
-        let warning = precondition.map(|precondition| diagnostic!(W_K3S_LEAVES, precondition));
+        let warning = precondition.map(|precondition| leaving_warning(survey, precondition));
         self.leaving.set(warning, now);
         if departure == Some(Ok(Step::Leave)) {
             return Some(Step::Leave);
@@ -91,16 +94,12 @@ impl Reconciler {
         departure?.ok()
     }
 
-    /// Returns `W-K3S-QUORUM`, if it is due.
-    pub fn quorum_loss(&self, now: Instant) -> Option<Diagnostic> {
-        self.quorum_loss.after(QUORUM_WARNING_DELAY, now)
-    }
-
     /// Returns the warnings that are due.
     pub fn problems(&self, now: Instant) -> Vec<Diagnostic> {
         let warnings = [
-            self.quorum_loss(now),
+            self.quorum_loss.after(QUORUM_WARNING_DELAY, now),
             self.leaving.after(LEAVE_WARNING_DELAY, now),
+            self.blocked.after(BLOCKED_WARNING_DELAY, now),
             self.mismatch.after(MISMATCH_WARNING_DELAY, now),
         ];
         warnings.into_iter().flatten().collect()
@@ -108,8 +107,13 @@ impl Reconciler {
 
     fn observe(&mut self, survey: &Survey, etcd: Option<&Etcd>, now: Instant) {
         self.quorum_loss.set(quorum::loss(survey), now);
+        // Only the first master that serves reports these.
+        let reports = survey.masters.iter().find(|node| survey.serves(node)) == Some(&survey.own);
+        let blocked = blocked(survey, etcd).filter(|_| reports);
+        let unexplained = etcd.filter(|_| reports && blocked.is_none());
         self.mismatch
-            .set(etcd.and_then(|etcd| mismatch(survey, etcd)), now);
+            .set(unexplained.and_then(|etcd| mismatch(survey, etcd)), now);
+        self.blocked.set(blocked, now);
         let members = etcd.iter().flat_map(|etcd| &etcd.members);
         let failing = members.filter(|member| !works(survey, member));
         let since = |member: &Member| (member.id, *self.failing.get(&member.id).unwrap_or(&now));
@@ -195,11 +199,32 @@ fn departure(survey: &Survey, own: &NodeState) -> Result<Step, Text> {
     step.ok_or_else(|| text!(k3s_leaving_confirmation))
 }
 
-/// Describes how etcd's members differ from the list. Only the first master that serves reports it.
-fn mismatch(survey: &Survey, etcd: &Etcd) -> Option<Diagnostic> {
-    if survey.masters.iter().find(|node| survey.serves(node)) != Some(&survey.own) {
-        return None;
+/// Without a master that works, no command can change the list again.
+fn leaving_warning(survey: &Survey, precondition: Text) -> Diagnostic {
+    let warning = diagnostic!(W_K3S_LEAVES, precondition);
+    if !survey.masters.iter().all(|node| survey.is_down(node)) {
+        return warning;
     }
+    let mut masters = survey.masters.iter();
+    let fix = match masters.find(|node| survey.reports(node, |state| state.has_etcd)) {
+        Some(node) => text!(masters_fix_resume, node),
+        None => text!(masters_fix_lost, otherwise = quorum::last_resort(survey)),
+    };
+    warning.with_fix(fix)
+}
+
+/// Names the masters whose outage keeps a change from completing.
+fn blocked(survey: &Survey, etcd: Option<&Etcd>) -> Option<Diagnostic> {
+    let is_complete = etcd.map_or(survey.masters.len() == 1, |etcd| {
+        etcd.matches(&survey.masters)
+    });
+    let down = select(&survey.masters, |node| survey.is_down(node));
+    let nodes = down.join(" ");
+    (!is_complete && !down.is_empty()).then(|| diagnostic!(W_MASTERS_MEMBERS::blocked, nodes))
+}
+
+/// Describes how etcd's members differ from the list.
+fn mismatch(survey: &Survey, etcd: &Etcd) -> Option<Diagnostic> {
     let without_vote = select(&survey.masters, |node| !etcd.has_voter(node));
     if !without_vote.is_empty() {
         let nodes = without_vote.join(" ");

@@ -19,6 +19,9 @@ pub struct Survey {
     pub nodes: BTreeMap<NodeName, Peer>,
     /// The k3s versions that the kubelets have reported.
     pub k3s_versions: BTreeMap<String, String>,
+    /// The nodes that serve websites, or would take over.
+    #[serde(default)]
+    pub ingress: BTreeSet<String>,
     /// The online masters whose record says that they serve. An earlier release reports no more.
     #[serde(default)]
     pub announced: BTreeSet<NodeName>,
@@ -61,6 +64,10 @@ pub struct NodeState {
     pub has_sqlite: bool,
     /// Whether its etcd knows that it was removed.
     pub is_removed: bool,
+    /// Whether its own data says that it has no vote. Earlier releases do not report it.
+    pub lacks_vote: bool,
+    /// Whether it is about to reset the cluster.
+    pub is_resetting: bool,
     /// What its etcd knows. Earlier releases do not report it.
     pub etcd: Option<Etcd>,
     /// Whether its owner has run `master accept`.
@@ -77,8 +84,8 @@ pub struct NodeState {
     pub error: Option<Diagnostic>,
     /// Why it has stayed with SQLite.
     pub migration_error: Option<Diagnostic>,
-    /// The warning about a lost quorum that its `status` shows.
-    pub quorum_loss: Option<Diagnostic>,
+    /// The first warning about etcd's members that its `status` shows.
+    pub warning: Option<Diagnostic>,
 }
 
 /// etcd's member list, as one member has it.
@@ -166,10 +173,9 @@ impl NodeState {
         self.has_etcd && !self.is_paused && !self.is_removed
     }
 
-    /// Whether it has a vote according to its own data. `node` is its name.
-    pub(crate) fn knows_own_vote(&self, node: &NodeName) -> bool {
-        let etcd = self.etcd.as_ref();
-        self.has_etcd && !self.is_removed && etcd.is_none_or(|etcd| etcd.has_voter(node))
+    /// Whether it has a vote according to its own data.
+    pub(crate) fn knows_own_vote(&self) -> bool {
+        self.has_etcd && !self.lacks_vote
     }
 }
 
@@ -197,6 +203,11 @@ impl Survey {
     /// Whether the node is online, but cannot be queried.
     pub(crate) fn is_old_release(&self, node: &NodeName) -> bool {
         matches!(self.nodes.get(node), Some(Peer::OldRelease))
+    }
+
+    /// Whether the node is offline or paused.
+    pub(crate) fn is_down(&self, node: &NodeName) -> bool {
+        !self.is_old_release(node) && !self.reports(node, |state| !state.is_paused)
     }
 
     /// Returns the member list that a quorum has confirmed.

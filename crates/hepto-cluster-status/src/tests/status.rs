@@ -96,6 +96,15 @@ fn loss_of_a_master_depends_on_snapshots_and_quorum() {
     nodes[1].master = true;
     nodes[2].master = true;
     assert_effect(&nodes, 0, diagnostic!(I_LOSS_AUTOMATIC::quorum));
+    // The third master is listed, but has no vote yet.
+    let voters = [0, 2].map(|index| nodes[index].name.clone());
+    summary(&mut nodes[0]).voters = Some(voters.into());
+    assert_effect(
+        &nodes,
+        0,
+        diagnostic!(W_LOSS_OUTAGE::quorum, node = "sleepy"),
+    );
+    summary(&mut nodes[0]).voters = None;
     nodes[1].state = NodeState::Offline;
     assert_effect(
         &nodes,

@@ -60,9 +60,7 @@ pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn advise_demotion(survey: &Survey) {
-    let lost = select(&survey.masters, |node| {
-        survey.state(node).is_none_or(|state| state.is_paused) && !survey.is_old_release(node)
-    });
+    let lost = select(&survey.masters, |node| survey.is_down(node));
     if !lost.is_empty() {
         let nodes = lost.join(" ");
         eprintln!("then, for those that will not return: hepto-node master demote {nodes}");

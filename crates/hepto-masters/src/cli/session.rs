@@ -238,11 +238,11 @@ impl Session {
                 Err(_) => format!("{} does not respond", self.run.node),
             };
             let own = survey.iter().find_map(|survey| survey.state(&survey.own));
-            let quorum_loss = own.and_then(|state| state.quorum_loss.clone());
-            if let Some(loss) = quorum_loss.as_ref().filter(|_| !has_warned) {
-                eprintln!("warning: {loss}");
+            let warning = own.and_then(|state| state.warning.clone());
+            if let Some(warning) = warning.as_ref().filter(|_| !has_warned) {
+                eprintln!("warning: {warning}");
             }
-            has_warned = quorum_loss.is_some();
+            has_warned = warning.is_some();
             if steps.is_empty() {
                 complete_polls += 1;
                 if complete_polls >= polls {
@@ -254,8 +254,8 @@ impl Session {
                     time = self.options.timeout,
                     pending = steps
                 );
-                if let Some(loss) = quorum_loss {
-                    error = error.with_fix(loss.fix_text().cloned());
+                if let Some(warning) = warning {
+                    error = error.with_fix(warning.fix_text().cloned());
                 }
                 bail!(error.with_exit(Exit::NotReady));
             } else {

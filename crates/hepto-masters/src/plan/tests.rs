@@ -33,6 +33,7 @@ fn cluster(masters: &str) -> Survey {
             .collect(),
         masters,
         k3s_versions: BTreeMap::new(),
+        ingress: BTreeSet::new(),
         announced: BTreeSet::new(),
     }
 }
@@ -107,4 +108,28 @@ fn demotion_waits_until_the_master_has_left() {
     assert!(pending(&cluster(THREE), &now, &names("mars")).is_empty());
     state(&mut now, "venus").has_etcd = true;
     assert_eq!(pending(&now, &now, &names("mars")), ["venus leaves etcd"]);
+}
+
+#[test]
+fn plan_warns_of_two_voters_and_of_websites() {
+    let plan = describe(&cluster("mars"), &names(THREE)).concat();
+    assert!(plan.contains("While there are two"), "{plan}");
+    let mut survey = cluster(THREE);
+    survey.ingress.insert("pluto".into());
+    let warns = |masters| {
+        describe(&survey, &names(masters))
+            .concat()
+            .contains("websites")
+    };
+    assert!(warns("mars venus") && !warns("mars pluto"));
+}
+
+#[test]
+fn masters_that_do_not_serve_can_be_demoted_one_by_one() {
+    let mut survey = cluster("mars venus pluto ceres");
+    set(&mut survey, "pluto", Peer::Offline);
+    state(&mut survey, "ceres").is_ready = false;
+    assert_eq!(refusal(&survey, "mars venus ceres"), "");
+    assert_eq!(refusal(&survey, "mars venus pluto"), "");
+    assert_eq!(refusal(&survey, "mars pluto ceres"), "E-MASTERS-QUORUM");
 }

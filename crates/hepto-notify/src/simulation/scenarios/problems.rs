@@ -115,3 +115,15 @@ fn problem_of_an_application_names_no_node_and_its_end_reads_as_an_end() {
     let message = cluster.run(15).concat();
     assert!(message.starts_with("Resolved: the problem with blog.example is over [W-SITE-DOWN]\n"));
 }
+
+#[test]
+fn lost_quorum_is_one_message_at_once_although_it_names_an_offline_node() {
+    for mut cluster in clusters(&[4]) {
+        for node in [MARS, VESTA] {
+            let lost = problem(Code::W_K3S_QUORUM, "etcd needs venus");
+            cluster.machines[node].problems.push(lost);
+        }
+        cluster.machines[VENUS].is_off = true;
+        cluster.expect(1, &["etcd needs venus"]);
+    }
+}
