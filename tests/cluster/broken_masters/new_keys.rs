@@ -55,8 +55,8 @@ pub fn check(report: &mut Report) {
 
 /// Replaces the first node. Returns the command with which pluto confirms that.
 fn take_over(cluster: &mut Cluster) -> Result<String> {
-    let mars = cluster.master();
-    master_snapshot(mars)?;
+    // On a master, the takeover uses that master's snapshot.
+    master_snapshot(cluster.node("venus"))?;
     for name in ["mars", "pluto"] {
         cluster.node_mut(name).power_off();
     }
@@ -102,12 +102,12 @@ fn take_over(cluster: &mut Cluster) -> Result<String> {
     confirmation("pluto")
 }
 
-/// Takes a snapshot, and waits until venus stores it.
+/// Takes a snapshot, and waits until the agent stores it.
 fn master_snapshot(master: &Node) -> Result<()> {
     master.run(&["snapshot", "now"]).success();
     eventually(|| {
         let status = master.status().map_err(Error::msg)?["snapshot"].take();
-        ensure!(elements(&status["on"]).any(|node| node == "venus"), status);
+        ensure!(elements(&status["on"]).any(|node| node == "ceres"), status);
         Ok(())
     })
 }

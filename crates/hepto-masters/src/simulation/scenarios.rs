@@ -186,6 +186,30 @@ fn one_of_three_masters_moves() {
 }
 
 #[test]
+fn paused_master_is_replaced() {
+    let setup = &["mars: master promote venus pluto", "pluto: pause"];
+    let commands = &["mars: master move ceres --from pluto"];
+    Scenario {
+        setup,
+        commands,
+        ..PROMOTE
+    }
+    .assert_holds();
+}
+
+#[test]
+fn offline_one_of_four_masters_is_demoted() {
+    let setup = &["mars: master promote venus pluto ceres", "pluto: off"];
+    let commands = &["mars: master demote pluto"];
+    Scenario {
+        setup,
+        commands,
+        ..PROMOTE
+    }
+    .assert_holds();
+}
+
+#[test]
 fn masters_are_promoted_after_a_takeover() {
     NEW_KEYS.assert_holds();
 }

@@ -27,6 +27,8 @@ const LOCK_TIMEOUT: u32 = 180;
 /// Masters that are superseded stop once they see the other datastore serve.
 const MAX_OVERLAP_SECONDS: u32 = 3;
 const POWER_CUT_SECONDS: u32 = 40;
+/// The operator does not give up on a machine that is booting.
+const BOOT_SECONDS: u32 = 20;
 
 /// What can happen to a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,9 +153,11 @@ impl World {
         if let Some((index, fault)) = self.faults.remove(&self.seconds) {
             self.apply(index, fault);
         }
-        if let Some((_, index)) = self.power_returns.take_if(|(at, _)| *at <= self.seconds) {
+        if let Some((_, index)) = self.power_returns.filter(|(at, _)| *at == self.seconds) {
             self.machines[index].has_power = true;
         }
+        self.power_returns
+            .take_if(|(at, _)| *at + BOOT_SECONDS <= self.seconds);
         self.spread_lists();
         self.run_etcd();
         self.store_members();
