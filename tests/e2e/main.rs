@@ -47,6 +47,7 @@ mod peers;
 mod port_scan;
 mod preflight;
 mod probes;
+mod prompts;
 mod relay;
 mod released;
 mod reload;

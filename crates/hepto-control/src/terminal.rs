@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use hepto_diagnostic::{Diagnostic, Exit};
@@ -46,9 +47,17 @@ pub fn print_report(
     Ok(print(lines.join("\n").as_bytes())?)
 }
 
+static HAS_PRINTED_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Whether stdout has a JSON document, which a second one would make invalid.
+pub fn has_printed_json() -> bool {
+    HAS_PRINTED_JSON.load(Ordering::Relaxed)
+}
+
 /// Prints a report as indented JSON.
 pub fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
     let json = serde_json::to_string_pretty(report)? + "\n";
+    HAS_PRINTED_JSON.store(true, Ordering::Relaxed);
     Ok(print(json.as_bytes())?)
 }
 
@@ -70,22 +79,52 @@ pub fn expect_root(error: Diagnostic) -> Result<(), Diagnostic> {
     }
 }
 
-/// Prompts the user, and returns whether they typed `expected`. Fails with `no_terminal` if stdin
-/// is not a terminal.
-pub fn confirmed(
+/// Prompts with a yes-or-no `question`. The default is no.
+///
+/// # Errors
+/// `no_terminal`, as a usage error, unless [`has_terminal`].
+pub fn confirm(question: &str, no_terminal: Diagnostic) -> anyhow::Result<bool> {
+    require_terminal(no_terminal)?;
+    Ok(prompt_yes_or_no(question)?)
+}
+
+/// Like [`confirm`], for a change that a habitual `y` must not start: the user types `expected`.
+pub fn confirm_by_typing(
     expected: &str,
     prompt: &str,
-    no_terminal: impl Fn() -> Diagnostic,
+    no_terminal: Diagnostic,
 ) -> anyhow::Result<bool> {
-    let input = io::stdin();
-    if !has_terminal() {
-        return Err(no_terminal().into());
+    require_terminal(no_terminal)?;
+    Ok(read_reply(prompt)?.eq_ignore_ascii_case(expected))
+}
+
+/// Returns `None` unless the reply is a yes or a no, in English or French.
+pub fn parse_yes_or_no(reply: &str) -> Option<bool> {
+    match reply.to_lowercase().as_str() {
+        "y" | "yes" | "oui" => Some(true),
+        "n" | "no" | "non" => Some(false),
+        _ => None,
     }
+}
+
+fn require_terminal(error: Diagnostic) -> Result<(), Diagnostic> {
+    if has_terminal() {
+        return Ok(());
+    }
+    Err(error.with_exit(Exit::Usage))
+}
+
+fn prompt_yes_or_no(question: &str) -> io::Result<bool> {
+    let reply = read_reply(&format!("{question} [y/N] "))?;
+    Ok(parse_yes_or_no(&reply) == Some(true))
+}
+
+/// Returns the next line without surrounding whitespace. It is empty at the end of the input.
+fn read_reply(prompt: &str) -> io::Result<String> {
     eprint!("{prompt}");
-    io::stderr().flush()?;
-    let mut line = String::new();
-    input.lock().read_line(&mut line)?;
-    Ok(line.trim() == expected)
+    let mut line = Vec::new();
+    io::stdin().lock().read_until(b'\n', &mut line)?;
+    Ok(String::from_utf8_lossy(&line).trim().to_owned())
 }
 
 /// Prints a warning about volumes; returns whether to continue. Only an interactive user is
@@ -96,10 +135,7 @@ pub fn accepts_outage(warning: &str, node: &str, yes: bool) -> anyhow::Result<bo
     if warning.is_empty() || yes || !is_interactive {
         return Ok(true);
     }
-    eprint!("Continue with {node}? [y/N] ");
-    let mut reply = String::new();
-    io::stdin().lock().read_line(&mut reply)?;
-    let accepted = matches!(reply.trim().to_lowercase().as_str(), "y" | "yes");
+    let accepted = prompt_yes_or_no(&format!("Continue with {node}?"))?;
     if !accepted {
         eprintln!("nothing was changed");
     }

@@ -280,11 +280,7 @@ fn ingress_options(enabled: bool) -> Options {
 }
 
 fn parse_yes_or_no(answer: &str) -> Result<bool, InputError> {
-    match answer.to_lowercase().as_str() {
-        "y" | "yes" | "oui" => Ok(true),
-        "n" | "no" | "non" => Ok(false),
-        _ => Err(InputError::YesOrNo),
-    }
+    hepto_control::terminal::parse_yes_or_no(answer).ok_or(InputError::YesOrNo)
 }
 
 fn parse_snapshots(answer: &str) -> Result<Options, InputError> {

@@ -1,10 +1,10 @@
 //! Describes what an operation deletes or interrupts, and prompts for confirmation.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead};
 
 use hepto_base::Timestamp;
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_control::terminal;
+use hepto_diagnostic::diagnostic;
 use hepto_status::format::{duration, join, rfc3339};
 use hepto_status::{VolumeState, VolumeStatus};
 use hepto_volume::clock;
@@ -21,13 +21,7 @@ pub fn confirm(description: &str, yes: bool) -> anyhow::Result<bool> {
     if yes {
         return Ok(true);
     }
-    if !hepto_control::terminal::has_terminal() {
-        return Err(diagnostic!(E_VOLUME_CONFIRM).with_exit(Exit::Usage).into());
-    }
-    eprint!("Continue? [y/N] ");
-    let mut reply = String::new();
-    io::stdin().lock().read_line(&mut reply)?;
-    let is_accepted = matches!(reply.trim().to_lowercase().as_str(), "y" | "yes");
+    let is_accepted = terminal::confirm("Continue?", diagnostic!(E_VOLUME_CONFIRM))?;
     if !is_accepted {
         eprintln!("nothing was changed");
     }

@@ -2,7 +2,6 @@
 //! continues wherever the last one stopped.
 
 use std::cell::OnceCell;
-use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,7 @@ use hepto_base::plain_text;
 use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
-use hepto_control::terminal::{has_terminal, print};
+use hepto_control::terminal::{self, print};
 use hepto_diagnostic::{Exit, diagnostic};
 use hepto_master_snapshot::control::request_snapshot;
 use serde::de::DeserializeOwned;
@@ -80,14 +79,7 @@ pub(super) fn confirm(lines: &[String], dry_run: bool, yes: bool) -> anyhow::Res
         return Ok(false);
     }
     if !yes {
-        ensure!(
-            has_terminal(),
-            diagnostic!(E_MASTERS_CONFIRM).with_exit(Exit::Usage)
-        );
-        eprint!("Continue? [y/N] ");
-        let mut reply = String::new();
-        io::stdin().read_line(&mut reply)?;
-        let is_confirmed = matches!(reply.trim().to_lowercase().as_str(), "y" | "yes");
+        let is_confirmed = terminal::confirm("Continue?", diagnostic!(E_MASTERS_CONFIRM))?;
         ensure!(is_confirmed, "nothing was changed");
     }
     Ok(true)

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 use hepto_control::Client;
 use hepto_control::node_selection::{self, Target};
-use hepto_control::terminal::{confirmed, print};
+use hepto_control::terminal::{confirm_by_typing, print};
 use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_mesh::statement::Content;
 
@@ -80,7 +80,7 @@ pub fn run_decision(
     let prompt = format!("Type {} to continue: ", decision.name);
     // With offline signing, `hepto-node keys sign` prompts instead.
     let signs_locally = matches!(signer, Signer::Local(_));
-    if signs_locally && !args.yes && !confirmed(&decision.name, &prompt, no_terminal)? {
+    if signs_locally && !args.yes && !confirm_by_typing(&decision.name, &prompt, no_terminal())? {
         eprintln!("nothing was changed");
         return Ok(Exit::Failed.into());
     }
@@ -125,5 +125,5 @@ pub fn report_enforcement(
 }
 
 pub(super) fn no_terminal() -> Diagnostic {
-    diagnostic!(E_OPERATOR_ASK).with_exit(Exit::Usage)
+    diagnostic!(E_OPERATOR_ASK)
 }

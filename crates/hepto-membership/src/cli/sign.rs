@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use hepto_control::terminal::{confirmed, print};
+use hepto_control::terminal::{confirm_by_typing, print};
 use hepto_diagnostic::Exit;
 use hepto_mesh::identity::Identity;
 use hepto_mesh::statement::Statement;
@@ -52,7 +52,7 @@ pub(super) fn confirm_and_sign(
     }
     let cluster = request.cluster.to_string();
     let prompt = format!("Type {cluster} to sign it: ");
-    if !yes && !confirmed(&cluster, &prompt, no_terminal)? {
+    if !yes && !confirm_by_typing(&cluster, &prompt, no_terminal())? {
         eprintln!("nothing was signed");
         return Ok(None);
     }

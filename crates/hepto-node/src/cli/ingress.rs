@@ -3,7 +3,6 @@
 mod args;
 mod options;
 
-use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 use hepto_config::secret_file::SystemRandom;
 use hepto_control::node_selection::{self, Target, sandbox_error};
 use hepto_control::state::RunRecord;
-use hepto_control::terminal::print_report;
+use hepto_control::terminal::{confirm, print_report};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_ingress::Setup;
 use hepto_ingress::commands::{Admin, Pending, with_timeout};
@@ -91,10 +90,6 @@ fn confirm_approval(agents: &[&str], is_confirmed: bool) -> anyhow::Result<bool>
         return Ok(true);
     }
     let nodes = agents.join(", ");
-    if !is_confirmed && !io::stdin().is_terminal() {
-        let error = diagnostic!(E_INGRESS_OPTION::approval, nodes);
-        return Err(error.with_exit(Exit::Usage).into());
-    }
     eprintln!(
         "These agents will be approved as ingress nodes: {nodes}\n\
          Whoever controls one can read all of the cluster's Secrets, including the DNS token."
@@ -102,10 +97,7 @@ fn confirm_approval(agents: &[&str], is_confirmed: bool) -> anyhow::Result<bool>
     if is_confirmed {
         return Ok(true);
     }
-    eprint!("Approve? [y/N] ");
-    let mut reply = String::new();
-    io::stdin().read_line(&mut reply)?;
-    Ok(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
+    confirm("Approve?", diagnostic!(E_INGRESS_OPTION::approval, nodes))
 }
 
 fn disable(args: &DisableArgs) -> anyhow::Result<ExitCode> {

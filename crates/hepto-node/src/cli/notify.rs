@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hepto_base::Seconds;
 use hepto_control::node_selection::{self, Target};
-use hepto_control::terminal::{confirmed, has_terminal, print_report};
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_control::terminal::{confirm, has_terminal, print_report};
+use hepto_diagnostic::diagnostic;
 use hepto_notify::{Command, Endpoint, ListedMute, NotifyReport};
 
 /// Enough for a test in which every target hangs.
@@ -206,12 +206,12 @@ fn approve_sender(target: &Target, yes: bool) -> anyhow::Result<Option<Vec<Strin
     } else {
         "a node in another home"
     };
-    let prompt = format!(
+    let question = format!(
         "Only {reporter} can report that this one is offline.\n\
-         Store the targets on {node} too? Its owner can then read their URLs. [y/N] "
+         Store the targets on {node} too? Its owner can then read their URLs."
     );
-    let no_terminal = || diagnostic!(E_NOTIFY_APPROVAL, node).with_exit(Exit::Usage);
-    let is_approved = yes || confirmed("y", &prompt, no_terminal)?;
+    let no_terminal = diagnostic!(E_NOTIFY_APPROVAL, node);
+    let is_approved = yes || confirm(&question, no_terminal)?;
     Ok(is_approved.then(|| [report.senders, vec![node]].concat()))
 }
 

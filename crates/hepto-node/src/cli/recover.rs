@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use hepto_control::node_selection::{self, Target};
-use hepto_control::terminal::confirmed;
+use hepto_control::terminal::confirm_by_typing;
 use hepto_control::{LifecycleRequest, LifecycleResponse, unexpected_response};
 use hepto_diagnostic::{Exit, diagnostic};
 
@@ -28,9 +28,9 @@ pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
          their data aside and join this one. Pods keep running",
         node.name()
     );
-    let no_terminal = || diagnostic!(E_RECOVER_ASK).with_exit(Exit::Usage);
+    let no_terminal = diagnostic!(E_RECOVER_ASK);
     let prompt = "Type the node's name to continue: ";
-    if !args.yes && !confirmed(&node.node, prompt, no_terminal)? {
+    if !args.yes && !confirm_by_typing(&node.node, prompt, no_terminal)? {
         eprintln!("nothing was changed");
         return Ok(Exit::Failed.into());
     }

@@ -8,8 +8,8 @@ use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target, sandbox_error};
 use hepto_control::state::RunRecord;
-use hepto_control::terminal::{confirmed, print};
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_control::terminal::{confirm_by_typing, print};
+use hepto_diagnostic::diagnostic;
 use hepto_k3s::api_target;
 use hepto_kube::storage::Storage;
 use hepto_master_snapshot::control::request_snapshot;
@@ -98,8 +98,8 @@ async fn prepare(
     for workload in cluster.health(&nodes).await?.unhealthy() {
         eprintln!("{workload} is already unhealthy, and will not stop the upgrade");
     }
-    let no_terminal = || diagnostic!(E_UPGRADE_COMMAND::confirm).with_exit(Exit::Usage);
-    let is_confirmed = args.yes || confirmed("yes", "Type yes to start: ", no_terminal)?;
+    let no_terminal = diagnostic!(E_UPGRADE_COMMAND::confirm);
+    let is_confirmed = args.yes || confirm_by_typing("yes", "Type yes to start: ", no_terminal)?;
     anyhow::ensure!(is_confirmed, "nothing was changed");
     // It precedes the rollout, so restoring it does not repeat the upgrade.
     let snapshot = request_snapshot(node_selection::connect(run)?, MASTER_TIMEOUT)?;

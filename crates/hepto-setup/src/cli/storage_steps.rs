@@ -1,7 +1,7 @@
 //! The steps that `node move-storage`, `node adopt` and `master trust` share.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
@@ -16,7 +16,7 @@ use hepto_config::secret_file::quote;
 use hepto_control::config_file::print_diagnostics;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::relocation;
-use hepto_control::terminal::{has_terminal, print};
+use hepto_control::terminal::{confirm, print};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use toml::{Table, Value};
 
@@ -73,14 +73,7 @@ impl Confirmation {
 
 /// Prompts for confirmation.
 pub fn prompt() -> anyhow::Result<bool> {
-    ensure!(
-        has_terminal(),
-        diagnostic!(E_SETUP_ASK).with_exit(Exit::Usage)
-    );
-    eprint!("Continue? [y/N] ");
-    let mut reply = String::new();
-    io::stdin().read_line(&mut reply)?;
-    Ok(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
+    confirm("Continue?", diagnostic!(E_SETUP_ASK))
 }
 
 /// Excludes other moves and adoptions of a node directory. The node itself can still run.

@@ -20,7 +20,7 @@ use hepto_config::paths::RunDirectory;
 use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, secret_file};
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state;
-use hepto_control::terminal::{confirmed, expect_root, print};
+use hepto_control::terminal::{confirm_by_typing, expect_root, print};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::{parse_name, restore};
 use hepto_status::format::{join, rfc3339};
@@ -372,10 +372,7 @@ fn confirm(args: &mut TakeoverArgs) -> anyhow::Result<bool> {
     }
     eprintln!("If the old machine was stolen, the thief has the same keys: pass --new-keys.\n");
     let prompt = "If the owner agrees, and the old machine was not stolen, type yes: ";
-    Ok(yes
-        || confirmed("yes", prompt, || {
-            diagnostic!(E_TAKEOVER_ASK).with_exit(Exit::Usage)
-        })?)
+    Ok(yes || confirm_by_typing("yes", prompt, diagnostic!(E_TAKEOVER_ASK))?)
 }
 
 impl Takeover {

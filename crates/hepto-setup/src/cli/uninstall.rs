@@ -8,7 +8,7 @@ use hepto_config::NodeInfo;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::{MOVED_MARKER, RunRecord};
-use hepto_control::terminal::{confirmed, expect_root, print};
+use hepto_control::terminal::{confirm_by_typing, expect_root, print};
 use hepto_daemon::cli::stop;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_status::volume_warnings::{self, Outage};
@@ -63,9 +63,9 @@ pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     if args.dry_run {
         return Ok(ExitCode::SUCCESS);
     }
-    let no_terminal = || diagnostic!(E_UNINSTALL_ASK).with_exit(Exit::Usage);
+    let no_terminal = diagnostic!(E_UNINSTALL_ASK);
     let prompt = "Type the node's name to remove it: ";
-    if !args.yes && !confirmed(&info.node, prompt, no_terminal)? {
+    if !args.yes && !confirm_by_typing(&info.node, prompt, no_terminal)? {
         eprintln!("nothing was removed");
         return Ok(Exit::Failed.into());
     }
