@@ -1,5 +1,6 @@
 //! The text of a notification, and the command that it recommends.
 
+use hepto_diagnostic::Code;
 use serde::Deserialize;
 
 /// The body that a node posts to a webhook.
@@ -12,14 +13,18 @@ pub struct Notification {
 impl Notification {
     /// Returns whether it reports the outage of `node`.
     pub fn reports_outage(&self, node: &str) -> bool {
-        let start = format!("{node} is offline");
-        self.message.lines().any(|line| line.starts_with(&start))
+        let mut paragraphs = self.message.split("\n\n");
+        paragraphs.any(|paragraph| {
+            paragraph.contains(Code::W_NOTIFY_OFFLINE.as_str())
+                && paragraph.split(' ').next() == Some(node)
+        })
     }
 
-    /// Returns the arguments of the `hepto-node` command that it asks to run on a master.
+    /// Returns the arguments of the first failover command that it recommends.
     pub fn command(&self) -> Option<Vec<&str>> {
-        let advice = self.message.split("run on a master: ").nth(1)?;
-        let command = advice.strip_prefix("`hepto-node ")?.split_once('`')?.0;
+        let spans = self.message.split('`').skip(1).step_by(2);
+        let mut commands = spans.filter_map(|span| span.strip_prefix("hepto-node "));
+        let command = commands.find(|command| command.starts_with("volume failover "))?;
         Some(command.split_whitespace().collect())
     }
 }
@@ -31,7 +36,12 @@ mod tests {
     use super::*;
 
     fn notification(problem: &Diagnostic) -> Notification {
-        let message = format!("{}\n{}", problem.message(), problem.fix_or_default());
+        let message = format!(
+            "{}\n{} [{}]",
+            problem.message(),
+            problem.fix_or_default(),
+            problem.code()
+        );
         Notification { message }
     }
 

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
 
+use crate::Error;
+use crate::attributes::{Attributes, take_scope};
+use crate::role::Role;
 use crate::template::{self, OWN_CONFIG, OWN_NAME, Piece};
-
-pub type Error = Box<dyn std::error::Error>;
 
 /// Argument names, each with its kind: `duration`, `text` or empty.
 pub type Arguments = BTreeMap<String, String>;
@@ -23,6 +24,10 @@ pub struct File {
 pub struct Code {
     pub name: String,
     pub is_hint: bool,
+    /// A variant of `Scope`.
+    pub scope: &'static str,
+    /// Those that its variants inherit.
+    pub attributes: Attributes,
     pub messages: Vec<Message>,
     /// Markdown that replaces the messages on the reference page.
     pub reference_message: Option<String>,
@@ -38,7 +43,10 @@ pub struct Message {
     pub message: Sentence,
     pub why: Option<Sentence>,
     pub fix: Option<Sentence>,
-    /// The arguments of all three.
+    pub attributes: Attributes,
+    /// The template of each subject.
+    pub subjects: Vec<(Role, String)>,
+    /// The arguments of the sentences and the subjects.
     pub arguments: Arguments,
 }
 
@@ -57,6 +65,7 @@ impl File {
         let mut file: Table = source.parse()?;
         let title = take_string(&mut file, "title")?.ok_or("`title` is missing")?;
         let anchors = file.remove("anchors").map(Value::try_into).transpose()?;
+        let scope = take_scope(&mut file, "Node")?;
         let mut codes = Vec::new();
         let mut texts = BTreeMap::new();
         for (name, table) in take_table(&mut file, "text")? {
@@ -64,7 +73,8 @@ impl File {
             texts.insert(name, text);
         }
         for (name, table) in file {
-            codes.push(Code::parse(&name, table).map_err(|error| format!("{name}: {error}"))?);
+            let code = Code::parse(&name, table, scope);
+            codes.push(code.map_err(|error| format!("{name}: {error}"))?);
         }
         // `E-NAME-LONG` and `W-NAME-LONG` are neighbors.
         codes.sort_by_key(|code| (code.name[2..].to_owned(), code.name.clone()));
@@ -102,7 +112,7 @@ fn parse_text(table: Value) -> Result<Sentence, Error> {
 }
 
 impl Code {
-    fn parse(name: &str, table: Value) -> Result<Code, Error> {
+    fn parse(name: &str, table: Value, default_scope: &'static str) -> Result<Code, Error> {
         let is_valid = |c: char| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '-';
         if !matches!(name.get(..2), Some("E-" | "W-" | "I-")) || !name.chars().all(is_valid) {
             return Err("a code is E-, W- or I-, then capitals, digits and hyphens".into());
@@ -110,18 +120,22 @@ impl Code {
         let mut table: Table = table.try_into()?;
         let mut reference = take_table(&mut table, "reference")?;
         let is_hint = table.remove("hint").map(Value::try_into).transpose()?;
+        let scope = take_scope(&mut table, default_scope)?;
+        let attributes = Attributes::take(&mut table, &Attributes::default())?;
         let defaults = Sentences::take(&mut table, &Sentences::default())?;
         let mut messages = Vec::new();
         if table.is_empty() {
-            messages.push(defaults.clone().into_message(None)?);
+            messages.push(defaults.clone().into_message(None, attributes.clone())?);
         }
         for (variant, table) in table {
-            let message = Message::parse_variant(&variant, table, &defaults);
+            let message = Message::parse_variant(&variant, table, &defaults, &attributes);
             messages.push(message.map_err(|error| format!("{variant}: {error}"))?);
         }
         let code = Code {
             name: name.to_owned(),
             is_hint: is_hint.unwrap_or(false),
+            scope,
+            attributes,
             messages,
             reference_message: take_string(&mut reference, "message")?,
             reference_fix: take_string(&mut reference, "fix")?,
@@ -138,13 +152,19 @@ impl Code {
 }
 
 impl Message {
-    fn parse_variant(name: &str, table: Value, defaults: &Sentences) -> Result<Message, Error> {
+    fn parse_variant(
+        name: &str,
+        table: Value,
+        defaults: &Sentences,
+        inherited: &Attributes,
+    ) -> Result<Message, Error> {
         let Value::Table(mut table) = table else {
             return Err("unknown key".into());
         };
         let sentences = Sentences::take(&mut table, defaults)?;
+        let attributes = Attributes::take(&mut table, inherited)?;
         reject_rest(&table)?;
-        sentences.into_message(Some(name.to_owned()))
+        sentences.into_message(Some(name.to_owned()), attributes)
     }
 }
 
@@ -177,7 +197,11 @@ impl Sentences {
         Ok(sentences)
     }
 
-    fn into_message(self, variant: Option<String>) -> Result<Message, Error> {
+    fn into_message(
+        self,
+        variant: Option<String>,
+        attributes: Attributes,
+    ) -> Result<Message, Error> {
         let Sentences { message, why, fix } = self;
         let message = message.ok_or("`message` is missing")?;
         let all = [Some(&message), why.as_ref(), fix.as_ref()];
@@ -187,11 +211,19 @@ impl Sentences {
             add_argument(&mut arguments, name, kind)?;
         }
         check_french(&all, &arguments)?;
+        let subjects = attributes.subjects(&message.english)?;
+        for (_, template) in &subjects {
+            for (name, kind) in self::arguments(template)? {
+                add_argument(&mut arguments, &name, &kind)?;
+            }
+        }
         Ok(Message {
             variant,
             message,
             why,
             fix,
+            attributes,
+            subjects,
             arguments,
         })
     }

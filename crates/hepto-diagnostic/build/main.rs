@@ -1,7 +1,10 @@
 //! Validates `catalog/*.toml`, and generates the Rust items and the reference page from it.
 
+mod attributes;
 mod catalog;
 mod reference;
+#[path = "../src/role.rs"]
+mod role;
 mod rust;
 #[path = "../src/template.rs"]
 mod template;
@@ -9,7 +12,9 @@ mod template;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use catalog::{Error, File};
+use catalog::File;
+
+type Error = Box<dyn std::error::Error>;
 
 fn main() {
     println!("cargo::rerun-if-changed=catalog");
@@ -26,6 +31,7 @@ fn generate() -> Result<(), Error> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("codes.rs"), rust::codes(&files))?;
     fs::write(out.join("messages.rs"), rust::constructors(&files))?;
+    fs::write(out.join("rules.rs"), rust::rules(&files))?;
     fs::write(out.join("messages.md"), reference::page(&files))?;
     Ok(())
 }

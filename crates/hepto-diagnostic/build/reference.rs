@@ -10,6 +10,7 @@ const HEADER: &str = "\
 Search this page for the code: codes are stable across versions, while the wording here may summarize several messages.
 
 - `E-` is an error, `W-` a warning and `I-` information.
+- A code with several messages has a stable *variant* for each, in italics here and as `variant` in [JSON](commands.md#json).
 - Words in capitals, such as NAME, are placeholders.
 - `hepto-node status` lists a node's current problems with their fixes. Those marked as *hints* may be permanent and raise no alert.
 ";
@@ -32,8 +33,14 @@ pub fn page(files: &[File]) -> String {
                 .reference_note
                 .as_ref()
                 .map(|note| format!("<br>{note}"));
-            for (message, fix) in rows(code) {
-                let label = std::mem::take(&mut label);
+            for Row {
+                variants,
+                message,
+                fix,
+            } in rows(code)
+            {
+                let label = [std::mem::take(&mut label), variants.join(", ")].join(" ");
+                let label = label.trim();
                 let note = note.take().unwrap_or_default();
                 page += &format!("| {label} | {message}{note} | {fix} |\n");
             }
@@ -42,9 +49,16 @@ pub fn page(files: &[File]) -> String {
     page
 }
 
+/// The cells for the variants that read the same.
+struct Row {
+    variants: Vec<String>,
+    message: String,
+    fix: String,
+}
+
 /// Returns each distinct message of a code with its fix.
-fn rows(code: &Code) -> Vec<(String, String)> {
-    let mut rows = Vec::new();
+fn rows(code: &Code) -> Vec<Row> {
+    let mut rows = Vec::<Row>::new();
     for message in &code.messages {
         let text = code.reference_message.clone();
         let mut text = text.unwrap_or_else(|| cell(&message.message));
@@ -58,9 +72,18 @@ fn rows(code: &Code) -> Vec<(String, String)> {
         } else {
             ""
         };
-        let row = (text, fix.unwrap_or_else(|| none.into()));
-        if !rows.contains(&row) {
-            rows.push(row);
+        let fix = fix.unwrap_or_else(|| none.into());
+        let variant = message.variant.iter().map(|name| format!("*{name}*"));
+        match rows
+            .iter_mut()
+            .find(|row| row.message == text && row.fix == fix)
+        {
+            Some(row) => row.variants.extend(variant),
+            None => rows.push(Row {
+                variants: variant.collect(),
+                message: text,
+                fix,
+            }),
         }
     }
     rows

@@ -1,5 +1,6 @@
 //! Generates the constants of `Code`, and a struct for each message whose fields are its arguments.
 
+use crate::attributes::Attributes;
 use crate::catalog::{Arguments, Code, File, Message, Sentence};
 
 fn identifier(code: &Code) -> String {
@@ -28,6 +29,40 @@ pub fn codes(files: &[File]) -> String {
     )
 }
 
+/// Returns the `impl Rules` block. It matches, because a table of pointers would stay resident.
+pub fn rules(files: &[File]) -> String {
+    let mut arms = String::new();
+    for code in files.iter().flat_map(|file| &file.codes) {
+        let name = &code.name;
+        let value = |attributes: &Attributes| {
+            let causes = attributes.caused_by.iter();
+            let causes: Vec<_> = causes.map(|cause| format!("CausedBy::{cause}")).collect();
+            format!(
+                "Rules {{ scope: Scope::{}, caused_by: &[{}], is_urgent: {} }}",
+                code.scope,
+                causes.join(", "),
+                attributes.is_urgent
+            )
+        };
+        let inherited = value(&code.attributes);
+        for message in &code.messages {
+            let own = value(&message.attributes);
+            if own != inherited {
+                arms += &format!("({name:?}, {:?}) => {own},\n", message.variant);
+            }
+        }
+        let attributes = &code.attributes;
+        if code.scope != "Node" || attributes.is_urgent || !attributes.caused_by.is_empty() {
+            arms += &format!("({name:?}, _) => {inherited},\n");
+        }
+    }
+    format!(
+        "impl Rules {{\n/// Returns those of a message. An unknown variant has those of its code.\n\
+         pub fn of(code: &str, variant: Option<&str>) -> Rules {{\n\
+         match (code, variant) {{\n{arms}_ => Rules::default(),\n}} }} }}\n"
+    )
+}
+
 /// Returns the items of the module `generated`.
 pub fn constructors(files: &[File]) -> String {
     let mut items = String::new();
@@ -46,7 +81,13 @@ pub fn constructors(files: &[File]) -> String {
     items += "pub mod text {\n";
     for (name, text) in files.iter().flat_map(|file| &file.texts) {
         let data = format!("crate::text::Template = {}", template(text));
-        items += &constructor(name, &text.arguments, "crate::Text", &data);
+        items += &constructor(
+            name,
+            &text.arguments,
+            "crate::Text",
+            &data,
+            &format!("{name:?}"),
+        );
     }
     items + "}\n"
 }
@@ -58,13 +99,19 @@ fn message(code: &str, message: &Message) -> String {
     };
     let data = format!(
         "crate::diagnostic::Entry = crate::diagnostic::Entry {{ \
-         code: crate::Code::{code}, message: {}, why: {}, fix: {} }}",
+         code: crate::Code::{code}, message: {}, why: {}, fix: {}, assumes_full_disk: {} }}",
         template(&message.message),
         optional(&message.why),
         optional(&message.fix),
+        message.attributes.assumes_full_disk,
     );
     let name = message.variant.as_deref().unwrap_or(code);
-    constructor(name, &message.arguments, "crate::Diagnostic", &data)
+    let subjects = message.subjects.iter();
+    let subjects: Vec<_> = subjects
+        .map(|(role, template)| format!("{}={template}", role.as_str()))
+        .collect();
+    let extra = format!("{:?}, {:?}", message.variant, subjects.join("\n"));
+    constructor(name, &message.arguments, "crate::Diagnostic", &data, &extra)
 }
 
 fn template(sentence: &Sentence) -> String {
@@ -75,8 +122,8 @@ fn template(sentence: &Sentence) -> String {
 }
 
 /// Returns a struct whose `build` calls `output::new`. `data` is the type and value of the static
-/// that it passes.
-fn constructor(name: &str, arguments: &Arguments, output: &str, data: &str) -> String {
+/// that it passes, and `extra` the parameters that follow the arguments.
+fn constructor(name: &str, arguments: &Arguments, output: &str, data: &str, extra: &str) -> String {
     let mut fields = String::new();
     let mut values = String::new();
     for (name, kind) in arguments {
@@ -99,6 +146,6 @@ fn constructor(name: &str, arguments: &Arguments, output: &str, data: &str) -> S
     format!(
         "pub struct {name}{declared} {{ {fields} }}\n\
          impl {name}{elided} {{ pub fn build(self) -> {output} {{ \
-         static DATA: {data}; {output}::new(&DATA, vec![{values}]) }} }}\n"
+         static DATA: {data}; {output}::new(&DATA, vec![{values}], {extra}) }} }}\n"
     )
 }

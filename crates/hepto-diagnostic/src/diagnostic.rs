@@ -8,8 +8,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 use crate::template::{OWN_CONFIG, OWN_NAME};
-use crate::text::{Arguments, Template};
-use crate::{Code, Exit, Text};
+use crate::text::{Arguments, Template, english};
+use crate::{Code, Details, Exit, Role, Text};
 
 /// One message of the catalog.
 pub(crate) struct Entry {
@@ -17,12 +17,14 @@ pub(crate) struct Entry {
     pub message: Template,
     pub why: Option<Template>,
     pub fix: Option<Template>,
+    /// Whether the fix of a failed write assumes its usual cause.
+    pub assumes_full_disk: bool,
 }
 
 /// An error, warning or notice: a stable code, a message and a suggested fix. Create one with
 /// [`diagnostic!`](crate::diagnostic).
 ///
-/// `Display` prints all three. In JSON it is `{code, what, fix}`, in English.
+/// `Display` prints all three. In JSON it is `{code, what, fix}`, in English, and its [`Details`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Json", into = "Json")]
 pub struct Diagnostic(Box<Parts>);
@@ -34,33 +36,51 @@ struct Parts {
     why: Option<Text>,
     fix: Option<Text>,
     exit: Exit,
+    details: Details,
 }
 
 impl Diagnostic {
-    pub(crate) fn new(entry: &'static Entry, arguments: Arguments) -> Diagnostic {
-        let text = |template| Text::new(template, arguments.clone());
+    /// `subjects` has a line `ROLE=TEMPLATE` for each subject. A template may yield a list.
+    pub(crate) fn new(
+        entry: &'static Entry,
+        arguments: Arguments,
+        variant: Option<&str>,
+        subjects: &str,
+    ) -> Diagnostic {
+        let text = |template| Text::new(template, arguments.clone(), "");
+        let message = text(&entry.message);
+        let mut details = Details {
+            variant: variant.map(str::to_owned),
+            subjects: Some(Default::default()),
+            causes: Vec::new(),
+        };
+        message.collect_causes(&mut details.causes);
+        for (role, template) in subjects.lines().filter_map(|line| line.split_once('=')) {
+            let role = Role::parse(role).expect("the build script validates roles");
+            for name in english(template, &arguments).split(", ") {
+                details.add(role, name);
+            }
+        }
         let diagnostic = Diagnostic(Box::new(Parts {
             code: entry.code,
-            message: text(&entry.message),
+            message,
             why: entry.why.as_ref().map(text),
             fix: entry.fix.as_ref().map(text),
             exit: Exit::Failed,
+            details,
         }));
-        // The fix of a failed write assumes its usual cause, a full disk.
-        let is_about_space = |fix: String| fix.contains("free ") && fix.contains(" space");
-        if diagnostic.has_disk_error() && diagnostic.fix().is_some_and(is_about_space) {
+        if entry.assumes_full_disk && diagnostic.has_disk_error() {
             return diagnostic.with_fix(crate::text!(failed_disk_fix));
         }
         diagnostic
     }
 
-    /// Returns whether the message quotes `EIO` or `EROFS`.
+    /// Returns whether it quotes `EIO` or `EROFS`.
     pub fn has_disk_error(&self) -> bool {
-        let message = self.message();
-        message.contains("(os error 5)") || message.contains("(os error 30)")
+        self.0.message.quotes_disk_error()
     }
 
-    /// Rebuilds a diagnostic that another process reported. It has no French text.
+    /// Rebuilds a diagnostic that another process reported. It has no French text, and no details.
     pub fn received(code: Code, message: &str, fix: Option<&str>) -> Diagnostic {
         Diagnostic(Box::new(Parts {
             code,
@@ -68,7 +88,18 @@ impl Diagnostic {
             why: None,
             fix: fix.map(Text::verbatim),
             exit: Exit::Failed,
+            details: Details::default(),
         }))
+    }
+
+    /// Returns the diagnostic as another process reads it from JSON.
+    pub fn to_received(&self) -> Diagnostic {
+        Json::from(self.clone()).into()
+    }
+
+    /// Returns the variant, the subjects and the causes.
+    pub fn details(&self) -> &Details {
+        &self.0.details
     }
 
     /// Returns the stable code.
@@ -126,6 +157,43 @@ impl Diagnostic {
         self
     }
 
+    /// Adds a subject that the catalog cannot derive from the arguments.
+    #[must_use]
+    pub fn with_subject(mut self, role: Role, name: &str) -> Diagnostic {
+        self.0.details.add(role, name);
+        self
+    }
+
+    /// Adds the subjects of a list that the message abbreviates.
+    #[must_use]
+    pub fn with_subjects(self, role: Role, names: &[String]) -> Diagnostic {
+        let names = names.iter();
+        names.fold(self, |diagnostic, name| diagnostic.with_subject(role, name))
+    }
+
+    /// Records that the message quotes another diagnostic, whose absent nodes become its own.
+    #[must_use]
+    pub fn with_cause(mut self, cause: &Diagnostic) -> Diagnostic {
+        let theirs = cause.details();
+        // That of an earlier release is known only by its text.
+        if theirs.subjects.is_some() {
+            let causes = &mut self.0.details.causes;
+            *causes = vec![cause.code().to_string()];
+            causes.extend(theirs.variant.iter().chain(&theirs.causes).cloned());
+        }
+        for node in theirs.names(Role::Unreachable) {
+            self.0.details.add(Role::Unreachable, node);
+        }
+        self
+    }
+
+    /// Replaces the details with those that another process reported.
+    #[must_use]
+    pub fn with_details(mut self, details: Details) -> Diagnostic {
+        self.0.details = details;
+        self
+    }
+
     /// Sets the exit code.
     #[must_use]
     pub fn with_exit(mut self, exit: Exit) -> Diagnostic {
@@ -178,11 +246,13 @@ struct Json {
     what: String,
     /// The suggested fix.
     fix: Option<String>,
+    #[serde(flatten)]
+    details: Details,
 }
 
 impl From<Json> for Diagnostic {
     fn from(json: Json) -> Diagnostic {
-        Diagnostic::received(json.code, &json.what, json.fix.as_deref())
+        Diagnostic::received(json.code, &json.what, json.fix.as_deref()).with_details(json.details)
     }
 }
 
@@ -192,6 +262,7 @@ impl From<Diagnostic> for Json {
             code: diagnostic.code(),
             what: diagnostic.message(),
             fix: diagnostic.fix(),
+            details: diagnostic.0.details,
         }
     }
 }
@@ -219,6 +290,37 @@ mod tests {
         let received: Diagnostic = serde_json::from_value(sent.clone()).expect("a diagnostic");
         assert_eq!(received.to_string(), "[W-LATER] it rains");
         assert_eq!(serde_json::to_value(&received).expect("JSON"), sent);
+    }
+
+    #[test]
+    fn json_has_the_variant_and_the_subjects() {
+        let late = crate::diagnostic!(
+            W_VOLUME_LATE::none,
+            volume = "blog/data",
+            node = "pluto",
+            primary = "mars"
+        );
+        let json = serde_json::to_value(&late).expect("JSON");
+        assert_eq!(json["variant"], "none");
+        let subjects = json!({
+            "backup_node": ["pluto"],
+            "claim": ["blog/data"],
+            "namespace": ["blog"],
+            "node": ["mars"],
+        });
+        assert_eq!(json["subjects"], subjects);
+        assert_eq!(serde_json::from_value::<Diagnostic>(json).ok(), Some(late));
+    }
+
+    #[test]
+    fn causes_ignore_subjects_paths_and_numbers() {
+        let causes = |volume: &str, error: &str| {
+            let problem = crate::diagnostic!(W_BACKUP_JOB, volume, error);
+            problem.details().causes.clone()
+        };
+        let full = causes("blog/data", "/srv/a: 12 bytes: no space left");
+        assert_eq!(full, causes("shop/db", "/srv/b: 345 bytes: no space left"));
+        assert_ne!(full, causes("blog/data", "/srv/a: 12 bytes: access denied"));
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! each message and `docs/reference/messages.md`. An unknown message, or a missing or surplus
 //! argument, is a compile error.
 //!
+//! Programs never read a message. They use its code, its [`Details`] and its [`Rules`].
+//!
 //! ```
 //! use hepto_diagnostic::{Code, diagnostic};
 //!
@@ -14,10 +16,13 @@
 //! ```
 
 mod code;
+mod details;
 mod diagnostic;
 pub mod duration;
 mod exit;
 mod macros;
+mod role;
+mod rules;
 mod template;
 mod text;
 
@@ -29,8 +34,11 @@ pub mod generated {
 }
 
 pub use code::{Code, Severity};
+pub use details::{Details, Subjects};
 pub use diagnostic::Diagnostic;
 pub use exit::Exit;
+pub use role::Role;
+pub use rules::{CausedBy, Rules, Scope};
 pub use text::{Text, Translation};
 #[doc(hidden)]
 pub use tracing;

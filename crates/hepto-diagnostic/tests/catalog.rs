@@ -9,7 +9,19 @@ use toml::Table;
 const CRATE: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The keys of a code's table that are not variants.
-const FIELDS: [&str; 6] = ["message", "why", "fix", "fr", "hint", "reference"];
+const FIELDS: [&str; 11] = [
+    "message",
+    "why",
+    "fix",
+    "fr",
+    "hint",
+    "reference",
+    "subjects",
+    "scope",
+    "caused_by",
+    "urgent",
+    "assumes_full_disk",
+];
 
 #[test]
 fn reference_page_is_up_to_date() {

@@ -124,7 +124,7 @@ fn offline_peer_explains_failed_backups_and_only_a_master_offers_the_failover() 
     status.mesh.unreached = vec![testing::unreachable(node, 100, Cause::PeerOffline)];
     status.problems = vec![
         diagnostic!(
-            W_BACKUP_FAILED,
+            W_BACKUP_FAILED::remote,
             application = "blog",
             node,
             error = "timed out"

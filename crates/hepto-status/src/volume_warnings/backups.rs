@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use hepto_diagnostic::{Code, Diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, Role};
 use hepto_kube::node_local_volumes::{Kind, Volumes};
 
 use crate::format::duration;
@@ -122,8 +122,14 @@ pub(super) fn describe_left_behind(node: &str, problems: &[Diagnostic]) -> Strin
     problems
         .iter()
         .filter(|problem| problem.code() == Code::W_VOLUME_LEFT_BEHIND)
+        // A node of an earlier release reports no subjects. One warning too many loses no data.
+        .filter(|problem| {
+            problem
+                .details()
+                .name(Role::Node)
+                .is_none_or(|own| own == node)
+        })
         .map(|problem| problem.message() + "\n")
-        .filter(|line| line.split(' ').next() == Some(node))
         .collect()
 }
 

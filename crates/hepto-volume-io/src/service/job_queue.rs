@@ -376,10 +376,10 @@ fn record_seed(state: &mut State, capture: &Capture, result: Result<Output, JobE
         progress.remaining_s = None;
     }
     if failures >= REPORTED_FAILURES {
-        let mut problem = diagnostic!(W_BACKUP_FAILED, application, node, error);
-        if error.is_permanent() {
-            problem = problem.with_fix(text!(backup_fix_local));
-        }
+        let problem = match error.is_permanent() {
+            true => diagnostic!(W_BACKUP_FAILED::local, application, node, error),
+            false => diagnostic!(W_BACKUP_FAILED::remote, application, node, error),
+        };
         state.set_problem(Subject::Seed(volume, node.clone()), Some(problem));
     }
 }
@@ -453,11 +453,12 @@ fn record_backup(
                 let errors = &mut state.facts(*volume).errors;
                 errors.insert(node.clone(), error.to_string());
             }
-            let problem = diagnostic!(W_BACKUP_FAILED, application, node, error);
             if error.is_permanent() {
                 state.schedule.failed_permanently(capture, now());
-                state.set_problem(subject, Some(problem.with_fix(text!(backup_fix_local))));
+                let problem = diagnostic!(W_BACKUP_FAILED::local, application, node, error);
+                state.set_problem(subject, Some(problem));
             } else if state.schedule.failed(capture, now()) >= REPORTED_FAILURES {
+                let problem = diagnostic!(W_BACKUP_FAILED::remote, application, node, error);
                 state.set_problem(subject, Some(problem));
             }
         }

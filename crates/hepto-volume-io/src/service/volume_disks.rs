@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use hepto_diagnostic::{Code, Diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, Role};
 use hepto_sandbox::disk::{BulkMount, VolumeMounts, is_placeholder};
 use hepto_volume::model::{DiskFailure, Facts, Space};
 use hepto_volume::quantity::available_before_eviction;
@@ -139,10 +139,13 @@ fn measure(path: &Path) -> Option<Space> {
 pub fn drop_errors_of_failed_disk(node: &str, problems: &mut Vec<Diagnostic>) {
     let is_cause = |problem: &Diagnostic| problem.code() == Code::E_VOLUME_DISK;
     // A master also lists the disks of other nodes.
-    let subject = format!(" of {node} has failed");
+    let is_own = |problem: &Diagnostic| {
+        let details = problem.details();
+        details.name(Role::Node) == Some(node) && !details.is_variant("unmounted")
+    };
     if problems
         .iter()
-        .any(|problem| is_cause(problem) && problem.message().contains(&subject))
+        .any(|problem| is_cause(problem) && is_own(problem))
     {
         // The backup disk may be another one.
         problems.retain(|problem| {

@@ -59,10 +59,33 @@ fn describe(node: &str, report: &Report, failure: &DiskFailure) -> Diagnostic {
     let disk = hepto_base::plain_text(&failure.disk);
     match failure.error.as_deref().map(hepto_base::plain_text) {
         Some(error) if failure.is_image => {
-            diagnostic!(E_VOLUME_DISK::image, disk, node, error, impact, recovery)
+            diagnostic!(
+                E_VOLUME_DISK::image,
+                disk,
+                node,
+                applications,
+                error,
+                impact,
+                recovery
+            )
         }
-        Some(error) => diagnostic!(E_VOLUME_DISK::failed, disk, node, error, impact, recovery),
-        None => diagnostic!(E_VOLUME_DISK::unmounted, disk, node, impact, recovery),
+        Some(error) => diagnostic!(
+            E_VOLUME_DISK::failed,
+            disk,
+            node,
+            applications,
+            error,
+            impact,
+            recovery
+        ),
+        None => diagnostic!(
+            E_VOLUME_DISK::unmounted,
+            disk,
+            node,
+            applications,
+            impact,
+            recovery
+        ),
     }
 }
 

@@ -97,7 +97,7 @@ pub fn problems(world: World, application: &str) -> Vec<Diagnostic> {
         .map(|error| {
             let cause = error.message();
             let fix = error.fix_or_default();
-            diagnostic!(W_OBJECTS_MISSING::failing, application, cause, fix)
+            diagnostic!(W_OBJECTS_MISSING::failing, application, cause, fix).with_cause(error)
         });
     failure.chain(old).chain(master).collect()
 }

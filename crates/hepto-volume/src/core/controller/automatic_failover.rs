@@ -59,8 +59,7 @@ pub fn run(context: &mut Context) -> bool {
             && world.peers.is_polled_since(primary, Duration::ZERO)
         {
             // In this form it equals the one that is read back from the record.
-            let problem =
-                Diagnostic::received(error.code(), &error.message(), error.fix().as_deref());
+            let problem = error.to_received();
             if !context.old.failover_problems.contains(&problem) {
                 context.publish(volumes[0].id(), true, "FailoverBlocked", &problem.message());
             }
