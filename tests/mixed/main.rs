@@ -15,6 +15,7 @@ mod fixture;
 mod k3s_node;
 mod master_snapshots;
 mod membership;
+mod notifications;
 mod recorder;
 mod remote;
 mod restored_master;

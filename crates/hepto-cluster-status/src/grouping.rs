@@ -1,17 +1,19 @@
 //! Groups problems by their cause, for `status`, `cluster status`, the page and notifications.
 //!
-//! Nodes of every release report a problem as a code and English text, so the rules match those. A
-//! problem that no rule matches is a group of its own. None is dropped.
+//! The rules use a problem's code, variant and subjects. A problem that no rule matches is a group
+//! of its own, as are most of an earlier release, which have no subjects. None is dropped.
 
 mod causes;
 mod failovers;
+mod failures;
 mod similar;
 
 use std::collections::BTreeMap;
 
-use hepto_diagnostic::{Text, text};
+use hepto_diagnostic::{CausedBy, Code, Role, Text, text};
 
 pub use self::causes::Cause;
+pub use self::failures::Failures;
 use crate::inventory::Application;
 use crate::names::abbreviate;
 use crate::summary::Problem;
@@ -89,12 +91,11 @@ pub fn group<'a>(
     mut causes: Vec<Cause>,
     applications: &[Application],
 ) -> Vec<Group<'a>> {
-    causes.extend(problems.iter().copied().filter_map(Cause::failed_disk));
-    causes.extend(problems.iter().copied().filter_map(Cause::failed_sandbox));
+    causes.extend(problems.iter().copied().filter_map(Cause::reported));
     causes.extend(failovers::causes(&problems, applications));
     let mut groups = Vec::new();
     for mut cause in causes {
-        cause.add_stopped(applications);
+        cause.failures.add_applications(applications);
         let members = take(&mut problems, |problem| cause.stands_for(problem));
         let mut group = Group::new(cause.headline.clone(), members);
         group.consequences = take(&mut problems, |problem| cause.explains(problem));
@@ -104,18 +105,18 @@ pub fn group<'a>(
     let failing: Vec<&str> = problems
         .iter()
         .copied()
-        .filter_map(causes::namespace_of_failing_workload)
+        .filter_map(namespace_of_failing_workload)
         .collect();
     let mut sites = take(&mut problems, |problem| {
-        causes::namespace_of_site_without_pods(problem).is_some_and(|name| failing.contains(&name))
+        namespace_of_site_without_pods(problem).is_some_and(|name| failing.contains(&name))
     });
-    for (members, similar) in similar::merge(problems, applications) {
+    for (members, similar) in similar::merge(problems) {
         let mut group = Group::new(members[0].clone(), members);
         group.similar = similar;
         for member in &group.members {
-            let namespace = causes::namespace_of_failing_workload(member);
+            let namespace = namespace_of_failing_workload(member);
             group.consequences.extend(take(&mut sites, |site| {
-                causes::namespace_of_site_without_pods(site) == namespace
+                namespace_of_site_without_pods(site) == namespace
             }));
         }
         groups.push(group);
@@ -127,6 +128,22 @@ pub fn group<'a>(
     }
     groups.sort_by_key(|group| group.headline.hint);
     groups
+}
+
+fn namespace_of_failing_workload(problem: &Problem) -> Option<&str> {
+    let codes = [Code::W_WORKLOAD_CRASHING, Code::W_WORKLOAD_UNAVAILABLE];
+    if !codes.into_iter().any(|code| problem.has_code(code)) {
+        return None;
+    }
+    problem.details.name(Role::Namespace)
+}
+
+fn namespace_of_site_without_pods(problem: &Problem) -> Option<&str> {
+    let is_site = problem.details.name(Role::Site).is_some();
+    if !is_site || !problem.rules().caused_by.contains(&CausedBy::Pods) {
+        return None;
+    }
+    problem.details.name(Role::Namespace)
 }
 
 fn take<'a>(

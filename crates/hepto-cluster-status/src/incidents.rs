@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use hepto_base::Seconds;
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Code, Role, diagnostic};
 
 use crate::grouping::{Cause, Group, group};
 use crate::home_loss::rounded;
@@ -51,9 +51,10 @@ impl ClusterStatus {
     /// Returns the nodes to name as the source of a group. An offline node is named in any case, to
     /// mark its report as the last known one.
     pub fn reporters(&self, group: &Group) -> Vec<&Node> {
-        let mut texts: BTreeSet<&str> = group.members.iter().map(|own| &*own.what).collect();
-        texts.insert(&group.headline.what);
-        let is_member = |problem: &Problem| texts.contains(&*problem.what);
+        let is_member = |problem: &Problem| {
+            let mut members = group.members.iter().copied().chain([&group.headline]);
+            members.any(|member| member.is_same(problem))
+        };
         self.reporting_nodes()
             .filter(|node| !group.headline.is_about_application() || !node.is_online())
             .filter(|node| node.reports(|summary| summary.problems.iter().any(is_member)))
@@ -128,10 +129,14 @@ impl ClusterStatus {
     /// Replaces the commands for several applications with one for each node.
     fn failover_of(&self, home: &Home) -> Option<Cause> {
         let mut effects: Vec<&Problem> = home.if_lost.iter().collect();
-        effects.retain(|effect| effect.has_words("it can restart from a backup"));
+        effects.retain(|effect| {
+            let details = &effect.details;
+            effect.has_code(Code::W_LOSS_OUTAGE)
+                && (details.is_variant("failover") || details.is_variant("forced_failover"))
+        });
         let names: Vec<&str> = effects
             .iter()
-            .filter_map(|effect| effect.between("the application ", " "))
+            .filter_map(|effect| effect.details.name(Role::Namespace))
             .collect();
         let count = names.len();
         if count < 2 {

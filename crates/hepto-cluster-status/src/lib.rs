@@ -21,6 +21,7 @@ mod object;
 mod privileges;
 mod scalable;
 mod scan;
+mod site_checks;
 mod sites;
 mod size;
 mod status;
@@ -34,16 +35,20 @@ mod tests;
 mod text;
 mod workloads;
 
-pub use grouping::{Cause, Group, group};
+pub use grouping::{Cause, Failures, Group, group};
 pub use impact::{ControlPlane, Impact};
 pub use inventory::{Application, Inventory, Site, Volume};
 pub use names::abbreviate;
 pub use node::{Node, NodeState};
 pub use scalable::ScalableKind;
 pub use scan::{Scan, ScanState};
+pub use site_checks::SiteChecks;
+pub use site_checks::protocol::{
+    CheckSites, SITE_REQUEST_TIMEOUT, SiteFailure, SiteRequest, SiteResult, SiteResults,
+};
 pub use status::{ClusterStatus, Home};
 pub use store::{Exchange, Store, Summaries};
-pub use summary::{Problem, Summary};
+pub use summary::{APPLICATION_ROLES, Problem, Summary};
 pub use text::MAX_ROWS;
 
 fn join<'a>(names: impl IntoIterator<Item = &'a String>) -> String {

@@ -89,12 +89,21 @@ impl ClusterStatus {
 
     /// Returns each problem once, then each hint.
     pub(crate) fn distinct_problems(&self) -> Vec<&Problem> {
-        let summaries = self.reporting_nodes().flat_map(|node| &node.summary);
-        let reported = summaries.flat_map(|summary| &summary.problems);
-        let mut all: Vec<&Problem> = self.problems.iter().chain(reported).collect();
+        let mut nodes: Vec<&Node> = self.reporting_nodes().collect();
+        // A current report comes before a last known one.
+        nodes.sort_by_key(|node| !node.is_online());
+        let mut all: Vec<&Problem> = self.problems.iter().collect();
+        for summary in nodes.iter().flat_map(|node| &node.summary) {
+            let earlier = all.len();
+            for problem in &summary.problems {
+                let is_repeated = all[..earlier].iter().any(|other| other.is_same(problem))
+                    || all[earlier..].contains(&problem);
+                if !is_repeated {
+                    all.push(problem);
+                }
+            }
+        }
         all.sort_by_key(|problem| problem.hint);
-        let mut seen = BTreeSet::new();
-        all.retain(|&problem| seen.insert(&problem.what));
         all
     }
 

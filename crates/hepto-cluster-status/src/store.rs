@@ -102,6 +102,7 @@ impl Store {
     pub fn set_own(&mut self, mut summary: Summary, now: Timestamp) {
         summary.inventory = summary.inventory.or_else(|| self.own_inventory(now));
         summary.omitted_problems.get_or_insert(0);
+        summary.has_subjects = true;
         summary.limit_problems();
         let name = self.name.clone();
         let is_stored = to_raw_value(&summary).is_ok_and(|json| self.receive(&name, &json, now));

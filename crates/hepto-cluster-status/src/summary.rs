@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use hepto_base::Seconds;
-use hepto_diagnostic::{Code, Diagnostic, Text};
+use hepto_diagnostic::{Code, Details, Diagnostic, Role, Rules, Scope, Text};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -12,15 +12,13 @@ use crate::inventory::Inventory;
 
 const MAX_SUMMARY_BYTES: usize = 512 << 10;
 const MAX_PROBLEMS: usize = 512;
-/// For the texts of all problems. The rest of a summary is for the inventory.
+/// For the texts and details of all problems. The rest of a summary is for the inventory.
 const MAX_PROBLEM_BYTES: usize = 224 << 10;
-/// What may surround a word of a message.
-pub(crate) const PUNCTUATION: [char; 6] = [' ', ',', ':', ';', '(', ')'];
 const MAX_TEXT_BYTES: usize = 1000;
-/// The starts of codes, without the severity.
-const APPLICATION_CODES: &str = "SITE WORKLOAD INGRESS-CERTIFICATE OBJECTS-MISSING VOLUME-FAILOVER \
-    VOLUME-LATE VOLUME-LOST VOLUME-NO-BACKUP VOLUME-NOT-READY VOLUME-POLICY VOLUME-RECREATED \
-    VOLUME-STUCK VOLUME-UNCOVERED VOLUME-BACKUP-NODES VOLUME-CAPACITY";
+/// Enough for the names of all applications.
+const MAX_DETAILS_BYTES: usize = 4096;
+/// The roles that name an application or a part of it, the most specific first.
+pub const APPLICATION_ROLES: [Role; 4] = [Role::Site, Role::Workload, Role::Claim, Role::Namespace];
 
 /// A node's report about itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -53,6 +51,9 @@ pub struct Summary {
     /// How many more it has. Absent if its release reports only 12 problems for each code.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub omitted_problems: Option<usize>,
+    /// Present and `true` if its release gives problems their subjects.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_subjects: bool,
     /// Present and `true` on a master while a failover is in progress.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub failing_over: bool,
@@ -89,6 +90,7 @@ impl Summary {
                 text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
                 bytes += text.len();
             }
+            bytes += problem.limit_details();
             bytes <= MAX_PROBLEM_BYTES
         });
         ranked.sort_by_key(|(_, index, problem)| (problem.hint, *index));
@@ -108,7 +110,11 @@ impl Summary {
         let sent = [Code::W_NOTIFY_SENDERS, Code::W_VOLUME_FAILED_OVER].map(|code| code.as_str());
         let is_urgent = |problem: &&Problem| !problem.hint || sent.contains(&&*problem.code);
         let problems = self.problems.iter().filter(is_urgent);
-        problems.for_each(|problem| problem.key().hash(&mut hasher));
+        for problem in problems {
+            problem.without_numbers().hash(&mut hasher);
+            (problem.identity(), &problem.details.variant).hash(&mut hasher);
+        }
+        self.has_subjects.hash(&mut hasher);
         let inventory = self.inventory.clone();
         inventory.map(Inventory::without_times).hash(&mut hasher);
         hasher.finish()
@@ -149,10 +155,16 @@ pub struct Problem {
     pub what_fr: Option<String>,
     /// The fix in French.
     pub fix_fr: Option<String>,
+    /// The variant, the subjects and the causes.
+    #[serde(flatten)]
+    pub details: Details,
+    /// Present and `true` if other nodes may report the same problem.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_wide: bool,
 }
 
 impl Problem {
-    /// Returns all of its strings.
+    /// Returns its code and its texts.
     pub fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let optional = [&mut self.fix, &mut self.what_fr, &mut self.fix_fr];
         optional
@@ -166,39 +178,45 @@ impl Problem {
         self.code == code.as_str()
     }
 
-    /// Whether the description contains the phrase as whole words.
-    pub(crate) fn has_words(&self, phrase: &str) -> bool {
-        self.what.match_indices(phrase).any(|(index, _)| {
-            let before = &self.what[..index];
-            let after = &self.what[index + phrase.len()..];
-            (before.is_empty() || before.ends_with(PUNCTUATION))
-                && (after.is_empty() || after.starts_with(PUNCTUATION))
-        })
+    /// Truncates its details, and returns their size.
+    pub fn limit_details(&mut self) -> usize {
+        self.details.truncate(MAX_DETAILS_BYTES)
     }
 
-    /// Returns the part of the description between `start` and the next `end`.
-    pub(crate) fn between(&self, start: &str, end: &str) -> Option<&str> {
-        let (_, rest) = self.what.split_once(start)?;
-        Some(rest.split_once(end)?.0)
+    /// Returns its attributes in this release's catalog.
+    pub fn rules(&self) -> Rules {
+        Rules::of(&self.code, self.details.variant.as_deref())
     }
 
     /// Whether it concerns an application, and not the node that noticed it.
     pub fn is_about_application(&self) -> bool {
-        let code = self.code.get(2..).unwrap_or_default();
-        APPLICATION_CODES
-            .split(' ')
-            .any(|start| code.starts_with(start))
+        self.rules().scope == Scope::Application
     }
 
-    /// Returns the site, workload or volume that the problem of an application names first.
+    /// Returns the site, workload, volume or application that it is about.
     pub fn subject(&self) -> Option<&str> {
-        let summary = self.what.split(": ").next().unwrap_or_default();
-        let mut words = summary.split([' ', ',']);
-        words.find(|word| word.contains(['/', '.']))
+        let mut roles = APPLICATION_ROLES.into_iter();
+        roles.find_map(|role| self.details.name(role))
     }
 
-    /// Identifies the problem while it lasts: its code and text, without numbers and their units.
-    pub fn key(&self) -> String {
+    /// Identifies the problem while it lasts: its code and subjects. Returns `None` if an earlier
+    /// release has reported it.
+    pub fn identity(&self) -> Option<String> {
+        let subjects = self.details.subjects.as_ref()?;
+        Some(self.code.clone() + &subjects.identity())
+    }
+
+    /// Whether both read the same, or two nodes describe one problem of an application.
+    pub(crate) fn is_same(&self, other: &Problem) -> bool {
+        self.code == other.code
+            && (self.what == other.what
+                || (self.details.subjects.is_some()
+                    && self.details == other.details
+                    && self.is_about_application()))
+    }
+
+    /// Returns its code and text, without the numbers and units that change while it lasts.
+    pub fn without_numbers(&self) -> String {
         let mut key = self.code.clone();
         let mut follows_number = false;
         for word in self.what.split(' ') {
@@ -216,6 +234,8 @@ impl Problem {
 impl From<&Diagnostic> for Problem {
     fn from(diagnostic: &Diagnostic) -> Problem {
         let french = |text: &Text| Some(text.french()?.text);
+        let details = diagnostic.details().clone();
+        let rules = Rules::of(diagnostic.code().as_str(), None);
         Problem {
             code: diagnostic.code().to_string(),
             // As for `status --check --strict`, a volume without a backup node counts.
@@ -224,6 +244,8 @@ impl From<&Diagnostic> for Problem {
             fix: diagnostic.fix(),
             what_fr: french(diagnostic.message_text()),
             fix_fr: diagnostic.fix_text().and_then(french),
+            cluster_wide: details.subjects.is_some() && rules.scope != Scope::Node,
+            details,
         }
     }
 }

@@ -10,6 +10,8 @@ pub fn node(name: &str) -> Node {
     let summary = Summary {
         version: "0.2.0".into(),
         ready: true,
+        omitted_problems: Some(0),
+        has_subjects: true,
         ..Summary::default()
     };
     Node {
@@ -56,6 +58,7 @@ pub fn nodes() -> Vec<Node> {
             namespace: name.into(),
             nodes: [node.into()].into(),
             down_s: None,
+            checked_by: Some("grumpy".into()),
             certificate: Some("valid".into()),
             not_after: Some(Timestamp(1_805_000_000)),
         });
@@ -90,6 +93,7 @@ pub fn forty_applications() -> Vec<Node> {
             host: format!("{namespace}.example.org"),
             namespace: namespace.clone(),
             nodes: [node.into()].into(),
+            checked_by: Some("grumpy".into()),
             ..Site::default()
         });
         inventory.applications.push(Application {

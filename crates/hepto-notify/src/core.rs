@@ -2,10 +2,12 @@
 //! nodes' clocks need to agree.
 
 mod alerts;
+mod compat;
 mod conditions;
 mod debounce;
 mod delivery;
 mod inputs;
+mod keys;
 mod mutes;
 mod outage;
 mod paragraphs;
@@ -15,15 +17,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_cluster_status::Node;
+use hepto_cluster_status::{Node, Summary};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
 use self::alerts::{Alert, Alerts};
-use self::conditions::Conditions;
+use self::conditions::{Conditions, Selection};
 use self::debounce::Debouncer;
 pub use self::delivery::{Delivery, Failure, Receipt};
 pub use self::inputs::{Inputs, Reachability};
+use self::keys::{Keys, restore_older_keys};
 use self::mutes::Mutes;
 pub use self::replication::Push;
 use crate::settings::{HEARTBEAT, Settings, Target};
@@ -146,10 +149,22 @@ impl Notifier {
     }
 
     fn update_alerts(&mut self, now: Timestamp, actions: &mut Vec<Action>) {
-        let has_older_sender = self.has_older_sender();
-        let mut conditions =
-            Conditions::observe(&self.inputs, has_older_sender, &mut self.downtimes, now);
-        conditions.mute(&self.state.mutes, &self.inputs, now);
+        let has_older_keys = self.has_sender(|summary| !summary.has_subjects);
+        if has_older_keys {
+            let targets = self.state.settings.message_targets();
+            let targets: Vec<_> = targets.map(|target| &*target.name).collect();
+            let has_moved = restore_older_keys(&mut self.state.alerts, &targets, now);
+            self.generation += u64::from(has_moved);
+        }
+        let selection = Selection {
+            inputs: &self.inputs,
+            keys: Keys::new(&self.state.alerts, &self.inputs, has_older_keys, now),
+            mutes: &self.state.mutes,
+            // Its release sees fewer problems of each code, and does not count the omitted ones.
+            has_limited_sender: self.has_sender(|summary| summary.omitted_problems.is_none()),
+            now,
+        };
+        let conditions = Conditions::observe(&selection, &mut self.downtimes);
         if !self.needs_probe(&conditions) {
             self.has_probe_failed = false;
         } else if now >= self.next_probe_at {
@@ -172,12 +187,10 @@ impl Notifier {
         }
     }
 
-    /// Whether a sender runs a release that sees fewer problems of each code. Its summary does not
-    /// count the omitted ones.
-    fn has_older_sender(&self) -> bool {
-        self.inputs.status.nodes.iter().any(|node| {
-            self.is_sender(&node.name) && node.reports(|summary| summary.omitted_problems.is_none())
-        })
+    /// Whether the last summary of any sender meets the condition.
+    fn has_sender(&self, condition: fn(&Summary) -> bool) -> bool {
+        let mut nodes = self.inputs.status.nodes.iter();
+        nodes.any(|node| self.is_sender(&node.name) && node.reports(condition))
     }
 
     /// Whether to check this node's own Internet connection. A node that reaches no other home cannot

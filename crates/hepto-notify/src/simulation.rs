@@ -42,7 +42,10 @@ struct Machine {
     is_disconnected: bool,
     is_paused: bool,
     is_failing_over: bool,
+    /// Its summary does not count the omitted problems.
     is_older_release: bool,
+    /// Its release drops the details of every problem that it reports, receives or stores.
+    lacks_subjects: bool,
     problems: Vec<Problem>,
     /// The `Retry-After` with which the target `ntfy` rejects this node.
     rejection: Option<u64>,
@@ -100,6 +103,11 @@ fn notifier(index: usize, count: usize) -> Notifier {
         members: NODES[..count].iter().map(member).collect(),
     };
     notifier
+}
+
+fn drop_details(problem: &mut Problem) {
+    problem.details = Default::default();
+    problem.cluster_wide = false;
 }
 
 fn target(name: &str) -> Target {
@@ -170,7 +178,11 @@ impl Simulation {
 
     /// Returns the messages of the next minutes.
     fn run(&mut self, minutes: u64) -> Vec<String> {
-        for _ in 0..minutes * 60 / STEP.as_secs() {
+        self.run_for(Duration::from_mins(minutes))
+    }
+
+    fn run_for(&mut self, duration: Duration) -> Vec<String> {
+        for _ in 0..duration.as_secs() / STEP.as_secs() {
             self.now += STEP;
             let count = self.machines.len();
             let first = self.random(4) as usize;
@@ -224,7 +236,11 @@ impl Simulation {
             let source = &self.machines[other];
             let mut problems = source.problems.clone();
             problems.extend(source.notifier.problems().iter().map(Problem::from));
+            if source.lacks_subjects || self.machines[index].lacks_subjects {
+                problems.iter_mut().for_each(drop_details);
+            }
             let summary = Summary {
+                has_subjects: !source.lacks_subjects,
                 ready: !source.is_paused,
                 paused: source.is_paused,
                 problems,
@@ -257,6 +273,13 @@ impl Simulation {
     }
 
     fn poll(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        if machine.lacks_subjects {
+            let alerts = machine.notifier.state.alerts.0.values_mut();
+            alerts
+                .flat_map(|alert| &mut alert.problem)
+                .for_each(drop_details);
+        }
         let now = self.clock(index);
         let mut actions = VecDeque::from(self.machines[index].notifier.poll(now));
         while let Some(action) = actions.pop_front() {

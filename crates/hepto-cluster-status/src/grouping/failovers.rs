@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hepto_diagnostic::{Code, Diagnostic, diagnostic, text};
+use hepto_diagnostic::{Code, Diagnostic, Role, diagnostic, text};
 
 use super::causes::Cause;
 use crate::inventory::Application;
@@ -20,13 +20,12 @@ struct FormerPrimary<'a> {
 pub fn causes(problems: &[&Problem], applications: &[Application]) -> Vec<Cause> {
     let mut nodes = BTreeMap::<&str, FormerPrimary>::new();
     for problem in problems {
-        if problem.has_code(Code::W_VOLUME_DIVERGED)
-            && let Some(node) = problem.between(" has diverged data: ", " ")
-        {
+        let Some(node) = problem.details.name(Role::Node) else {
+            continue;
+        };
+        if problem.has_code(Code::W_VOLUME_DIVERGED) {
             nodes.entry(node).or_default().diverged.push(problem);
-        } else if problem.has_code(Code::W_VOLUME_FAILED_OVER)
-            && let Some(node) = problem.between(" has failed over from ", " ")
-        {
+        } else if problem.has_code(Code::W_VOLUME_FAILED_OVER) {
             nodes.entry(node).or_default().failovers.push(problem);
         }
     }
@@ -36,7 +35,8 @@ pub fn causes(problems: &[&Problem], applications: &[Application]) -> Vec<Cause>
             let mut cause = Cause::new(Problem::from(&headline), &former.diverged);
             // Those hints last a day. After that, a late backup has another cause.
             if !former.failovers.is_empty() {
-                cause.add_return(node);
+                cause.failures.returned.insert(node.into());
+                cause.consequences = former.failovers.into_iter().cloned().collect();
             }
             causes.push(cause);
         } else if let Some(headline) = failed_over(node, &former.failovers, applications) {
@@ -59,6 +59,7 @@ fn diverged(node: &str, problems: &[&Problem], all: &[Application]) -> Option<Di
     }
     let message = text!(group_diverged, node, count, applications);
     let problem = Diagnostic::received(Code::W_VOLUME_DIVERGED, "", None);
+    let problem = problem.with_subject(Role::Node, node);
     Some(problem.with_message(message).with_fix(fix))
 }
 
@@ -71,12 +72,12 @@ fn failed_over(from: &str, problems: &[&Problem], all: &[Application]) -> Option
     // Times in RFC 3339 format sort as text.
     let time = problems
         .iter()
-        .filter_map(|problem| problem.between("the backup of ", ";"))
+        .filter_map(|problem| problem.details.name(Role::Time))
         .min()?;
     let applications = abbreviate(&moved);
     let mut problem = diagnostic!(W_VOLUME_FAILED_OVER::node, from, count, applications, time);
     let mut emptied = problems.to_vec();
-    emptied.retain(|problem| problem.has_words("excluded paths started empty"));
+    emptied.retain(|problem| problem.details.is_variant("excluded_paths"));
     if !emptied.is_empty() {
         let applications = abbreviate(&namespaces(&emptied));
         let message = problem.message_text().clone();
@@ -88,11 +89,10 @@ fn failed_over(from: &str, problems: &[&Problem], all: &[Application]) -> Option
     Some(problem)
 }
 
-/// These messages start with a namespace or a volume.
 fn namespaces<'a>(problems: &[&'a Problem]) -> Vec<&'a str> {
     let names: BTreeSet<&str> = problems
         .iter()
-        .filter_map(|problem| problem.what.split([' ', '/', ':']).next())
+        .filter_map(|problem| problem.details.name(Role::Namespace))
         .collect();
     names.into_iter().collect()
 }

@@ -1,31 +1,30 @@
-//! Merges the problems that differ only in their application, volume or site, and in numbers.
+//! Merges the problems that have one cause, and differ only in their application, volume or site.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::inventory::Application;
-use crate::summary::{PUNCTUATION, Problem};
+use hepto_diagnostic::Role;
+
+use crate::summary::{APPLICATION_ROLES, Problem};
 
 /// Fewer take about as many lines when they are shown in full.
 const MIN_SUBJECTS: usize = 3;
-/// The second words of the codes that repeat for each application.
-const TOPICS: [&str; 9] = [
-    "BACKUP", "DATABASE", "IMAGE", "INGRESS", "LOSS", "OBJECTS", "SITE", "VOLUME", "WORKLOAD",
-];
+
+/// What similar problems have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Kind<'a> {
+    code: &'a str,
+    variant: Option<&'a str>,
+    causes: &'a [String],
+    nodes: [Vec<&'a str>; 3],
+}
 
 /// Returns each set of similar problems, with the subjects of all but the first.
-pub fn merge<'a>(
-    problems: Vec<&'a Problem>,
-    applications: &[Application],
-) -> Vec<(Vec<&'a Problem>, Vec<&'a str>)> {
-    let namespaces: BTreeSet<&str> = applications
-        .iter()
-        .map(|application| application.namespace.as_str())
-        .collect();
+pub fn merge(problems: Vec<&Problem>) -> Vec<(Vec<&Problem>, Vec<&str>)> {
     let mut sets = Vec::<Vec<&Problem>>::new();
     let mut indexes = BTreeMap::new();
     for problem in problems {
-        let index = match template(problem, &namespaces) {
-            Some(template) => *indexes.entry(template).or_insert(sets.len()),
+        let index = match kind(problem) {
+            Some(kind) => *indexes.entry(kind).or_insert(sets.len()),
             None => sets.len(),
         };
         if index == sets.len() {
@@ -37,7 +36,7 @@ pub fn merge<'a>(
     for set in sets {
         let others: BTreeSet<&str> = set
             .iter()
-            .filter_map(|problem| subject(problem, set[0], &namespaces))
+            .filter_map(|problem| difference(problem, set[0]))
             .collect();
         if others.len() + 1 >= MIN_SUBJECTS {
             merged.push((set, others.into_iter().collect()));
@@ -48,41 +47,23 @@ pub fn merge<'a>(
     merged
 }
 
-fn words(problem: &Problem) -> impl Iterator<Item = &str> {
-    let words = problem.what.split(' ');
-    words.map(|word| word.trim_matches(PUNCTUATION))
+fn kind(problem: &Problem) -> Option<Kind<'_>> {
+    problem.subject()?;
+    let details = &problem.details;
+    let roles = [Role::Node, Role::BackupNode, Role::Unreachable];
+    Some(Kind {
+        code: &problem.code,
+        variant: details.variant.as_deref(),
+        causes: &details.causes,
+        nodes: roles.map(|role| details.names(role).collect()),
+    })
 }
 
-/// Also matches paths, images and timestamps.
-fn is_name(word: &str, namespaces: &BTreeSet<&str>) -> bool {
-    namespaces.contains(word)
-        || (word.contains(['/', '.', ':']) && word.contains(char::is_alphabetic))
-}
-
-/// Returns the code and the text, without names and numbers.
-fn template(problem: &Problem, namespaces: &BTreeSet<&str>) -> Option<String> {
-    if !TOPICS.contains(&problem.code.split('-').nth(1)?) {
-        return None;
-    }
-    let words: Vec<&str> = words(problem)
-        .filter(|word| !is_name(word, namespaces))
-        .collect();
-    let anonymous = Problem {
-        code: problem.code.clone(),
-        what: words.join(" "),
-        ..Problem::default()
-    };
-    Some(anonymous.key())
-}
-
-/// Returns the first name in which a problem differs from `example`.
-fn subject<'a>(
-    problem: &'a Problem,
-    example: &Problem,
-    namespaces: &BTreeSet<&str>,
-) -> Option<&'a str> {
-    let mut theirs = words(example).filter(|word| is_name(word, namespaces));
-    words(problem)
-        .filter(|word| is_name(word, namespaces))
-        .find(|word| theirs.next() != Some(*word))
+/// Returns the first subject that `example` lacks.
+fn difference<'a>(problem: &'a Problem, example: &Problem) -> Option<&'a str> {
+    let mut roles = APPLICATION_ROLES.into_iter().chain([Role::Object]);
+    roles.find_map(|role| {
+        let mut names = problem.details.names(role);
+        names.find(|name| example.details.names(role).all(|other| other != *name))
+    })
 }

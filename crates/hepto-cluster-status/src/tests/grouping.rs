@@ -1,4 +1,4 @@
-//! The problems come from the catalog, so that a change of wording cannot break a rule unnoticed.
+//! The problems come from the catalog, which declares their subjects and causes.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ fn missing_backups(node: &str, application: &str) -> [Diagnostic; 5] {
     let error = "timed out";
     let age = Duration::from_secs(3000);
     [
-        diagnostic!(W_BACKUP_FAILED, application, node, error),
+        diagnostic!(W_BACKUP_FAILED::remote, application, node, error),
         diagnostic!(W_VOLUME_DEGRADED::failed, volume, node, primary, error),
         diagnostic!(W_VOLUME_DEGRADED::previous, volume, node, primary),
         diagnostic!(W_VOLUME_LATE::old, volume, node, primary, age),
@@ -65,7 +65,7 @@ fn lost_home_is_one_problem_that_starts_with_the_command() {
         let host = format!("{namespace}.example.org");
         let volume = format!("{namespace}/data");
         let application = format!("app{}", index + 20);
-        let cause = diagnostic!(W_VOLUME_FAILOVER::backup_node, node).message();
+        let cause = diagnostic!(W_VOLUME_FAILOVER::backup_node, node);
         report(&mut nodes[0], missing_backups(node, &application));
         report(
             &mut nodes[0],
@@ -73,7 +73,13 @@ fn lost_home_is_one_problem_that_starts_with_the_command() {
                 diagnostic!(W_SITE_WAITING, host, node, namespace),
                 diagnostic!(W_VOLUME_LATE::none, volume, node = "happy", primary = node),
                 diagnostic!(W_IMAGE_RECOVERY::copying, application, node),
-                diagnostic!(W_VOLUME_FAILOVER::summary, application, cause, fix = "wait"),
+                diagnostic!(
+                    W_VOLUME_FAILOVER::summary,
+                    application,
+                    cause = cause.message(),
+                    fix = "wait"
+                )
+                .with_cause(&cause),
                 diagnostic!(W_SNAPSHOT_COPIES::too_few, count = 1, wanted = 2),
                 diagnostic!(W_NOTIFY_SYNC, node, error = "timed out"),
             ],
@@ -134,11 +140,13 @@ fn outage_hides_no_problem_that_needs_its_own_action() {
             ),
         ],
     );
-    let [failed, ..] = missing_backups("sleepy", "app31");
-    report(
-        &mut nodes[0],
-        [failed.with_fix(hepto_diagnostic::text!(backup_fix_local))],
+    let failed = diagnostic!(
+        W_BACKUP_FAILED::local,
+        application = "app31",
+        node = "sleepy",
+        error = "a path is unreadable"
     );
+    report(&mut nodes[0], [failed]);
     for (node, count) in [("grumpy", 5), ("sleepy", 6)] {
         let capacity = diagnostic!(
             W_VOLUME_CAPACITY,
@@ -302,6 +310,7 @@ fn sites_follow_their_workloads_and_workloads_their_disk() {
             E_VOLUME_DISK::unmounted,
             disk = "/srv",
             node = "sleepy",
+            applications,
             impact,
             recovery
         )],

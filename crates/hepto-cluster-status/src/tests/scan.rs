@@ -86,7 +86,7 @@ fn crash_loop_is_one_problem_in_all_its_phases() {
             json!({ "startedAt": time("50:00"), "finishedAt": time("50:05"), "reason": reason });
         let mut objects = objects();
         objects[1]["status"]["containerStatuses"] = json!([{ "state": state, "lastState": { "terminated": last }, "restartCount": restarts }]);
-        Some(Problem::from(poll(&objects, &mut Inventory::default()).first()?).key())
+        Some(Problem::from(poll(&objects, &mut Inventory::default()).first()?).without_numbers())
     };
     let waiting = |reason| json!({ "waiting": { "reason": reason } });
     let running = |start| json!({ "running": { "startedAt": time(start) } });

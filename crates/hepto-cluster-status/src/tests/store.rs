@@ -61,7 +61,7 @@ fn flapping_is_rate_limited() {
 
 #[test]
 fn key_ignores_measurements_but_not_digits_in_names() {
-    let key = |what| problem(what).key();
+    let key = |what| problem(what).without_numbers();
     assert_eq!(key("app1 is 59 min old"), key("app1 is 1.5 h old"));
     assert_ne!(key("app1 is late"), key("app2 is late"));
     assert_ne!(key("exit 1 app1"), key("exit 1 app2"));

@@ -103,6 +103,7 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
         relays: mesh.members.iter().filter_map(relay).collect(),
         problems: problems.map(redacted).collect(),
         omitted_problems: None,
+        has_subjects: true,
         failing_over: operations.any(|operation| operation.kind == "failover"),
         inventory,
     }
@@ -112,11 +113,23 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
 fn redacted(diagnostic: &Diagnostic) -> Problem {
     let mut problem = Problem::from(diagnostic);
     problem.texts_mut().for_each(|text| *text = redact(text));
+    problem.details.map_names(redact);
     problem
 }
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn password_in_a_subject_does_not_leave_the_node() {
+        let name = "https://user:hunter2@charts.example";
+        let problem = super::redacted(&hepto_diagnostic::diagnostic!(
+            W_INGRESS_HELM::summary,
+            name
+        ));
+        let identity = problem.identity().unwrap();
+        assert!(identity.contains("charts.example") && !identity.contains("hunter2"));
+    }
+
     #[test]
     fn quoted_password_does_not_leave_the_node() {
         let reason = "cannot reach https://user:hunter2@mirror.example";

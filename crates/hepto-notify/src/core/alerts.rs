@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_cluster_status::Problem;
-use hepto_diagnostic::{Code, text};
+use hepto_diagnostic::{Code, Role, text};
 use serde::{Deserialize, Serialize};
 
+use super::compat;
 use crate::message::{MAX_LINE_BYTES, sanitize, translate};
 
 pub const HOUR: Duration = Duration::from_hours(1);
@@ -51,10 +52,16 @@ pub fn is_outage(key: &str) -> bool {
     !key.contains(' ')
 }
 
+/// Whether a key stands for a problem that several nodes may report.
+pub fn is_cluster_wide(key: &str) -> bool {
+    key.starts_with('*')
+}
+
 /// Whether a problem is a failed delivery to this target.
 pub fn is_failure_of(problem: &Problem, target: &str) -> bool {
-    problem.code == Code::W_NOTIFY_DELIVERY.as_str()
-        && problem.what.contains(&format!(" {target}: "))
+    problem.has_code(Code::W_NOTIFY_DELIVERY)
+        && (problem.details.name(Role::Target) == Some(target)
+            || compat::names_target(problem, target))
 }
 
 fn is_workload_or_site(problem: &Problem) -> bool {
@@ -90,7 +97,11 @@ impl Alert {
             _ => problem.fix.as_ref(),
         };
         let is_own = !problem.is_about_application();
-        let what = if is_own && what.split(' ').next() != Some(&self.node) {
+        // An older sender drops the subjects of the messages that are always about the node.
+        let names_node = problem.details.name(Role::Node) == Some(&self.node)
+            || problem.has_code(Code::W_NOTIFY_OFFLINE)
+            || problem.has_code(Code::I_NOTIFY_RESOLVED);
+        let what = if is_own && !names_node {
             format!("{}: {what}", self.node)
         } else {
             what.clone()
@@ -107,7 +118,7 @@ impl Alert {
                 let subject = if is_own {
                     Some(&*self.node)
                 } else {
-                    problem.subject()
+                    problem.subject().or(compat::missing_subject(problem))
                 };
                 let ended = match subject {
                     Some(subject) => text!(notify_ended, subject, code),
@@ -156,17 +167,11 @@ impl Alerts {
             };
             self.0.remove(&oldest.clone());
         }
-        if let Some(Problem {
-            what,
-            fix,
-            what_fr,
-            fix_fr,
-            ..
-        }) = &mut alert.problem
-        {
-            for text in [fix, what_fr, fix_fr].into_iter().flatten().chain([what]) {
+        if let Some(problem) = &mut alert.problem {
+            for text in problem.texts_mut() {
                 *text = sanitize(text, MAX_LINE_BYTES);
             }
+            problem.limit_details();
         }
         self.0.insert(key.into(), alert);
         true

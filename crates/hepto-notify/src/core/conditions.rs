@@ -4,45 +4,28 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_cluster_status::{Cause, ClusterStatus, Node, Problem};
+use hepto_cluster_status::{Failures, Node, Problem};
 use hepto_diagnostic::{Code, diagnostic};
 
-use super::alerts::{DAY, HOUR, is_failure_of};
+use super::alerts::{DAY, HOUR, is_cluster_wide, is_failure_of};
 use super::inputs::{Inputs, Reachability};
+use super::keys::Keys;
 use super::mutes::Mutes;
-use super::outage::{dependents, offline};
+use super::outage::offline;
 use crate::settings::HEARTBEAT;
 
 /// The time after an outage or a pause in which pods start and backups catch up.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
 /// For each node, so that one cause cannot fill the table of alerts.
 const MAX_PER_CODE: usize = 64;
+/// Of a node's own problems, such as the volumes that its full disk refuses.
+const MAX_OWN_PER_CODE: usize = 8;
 /// A sender of an earlier release sees no more, and would report the others as resolved.
 const COMPAT_MAX_PER_CODE: usize = 12;
 /// These always lead to another alert: an offline node, or a late backup.
 const REDUNDANT: [Code; 2] = [Code::W_MESH_ALONE, Code::W_BACKUP_FAILED];
 /// No other message would reveal that this protection has ended.
 const SENT_HINTS: [Code; 1] = [Code::W_NOTIFY_SENDERS];
-/// Any offline node can cause these, and they do not name it.
-const CAUSED_BY_ANY_NODE: [Code; 3] = [
-    Code::E_MESH_ANCHORS,
-    Code::W_SNAPSHOT_COPIES,
-    Code::W_VOLUME_CAPACITY,
-];
-
-// The remaining lists hold the starts of codes, without the severity.
-
-/// Problems that follow when the Kubernetes API is unavailable.
-const CAUSED_BY_API: &str = "K3S-DEGRADED K3S-SLOW K3S-BACKOFF K3S-MASTER K3S-DNS K3S-HOMES K3S-DEPARTED \
-    K3S-BALANCER INGRESS-SYNC OBJECTS VOLUME-FENCED CLUSTER-INVENTORY";
-/// Problems that an outage explains if they name its node, applications or sites.
-const CAUSED_BY_NAMED: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE INGRESS K3S-MASTER K3S-QUORUM \
-    MESH-FAMILY NOTIFY-SYNC";
-/// Problems that several nodes may report about the same thing.
-const CLUSTER_WIDE: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE PULL ADMIN UPGRADE MESH NOTIFY \
-    INGRESS-CERTIFICATE INGRESS-DNS INGRESS-HELM INGRESS-OUTDATED";
-/// Problems whose wording changes as they get worse. Their subject contains a slash or a dot.
-const KEYED_BY_SUBJECT: &str = "VOLUME-LATE WORKLOAD INGRESS-CERTIFICATE";
 
 /// Each node's current series of outages and pauses.
 pub type Downtimes = BTreeMap<String, Downtime>;
@@ -53,60 +36,58 @@ pub struct Downtime {
     last: Timestamp,
 }
 
+/// What decides which problems become conditions.
+pub struct Selection<'a> {
+    pub inputs: &'a Inputs,
+    pub keys: Keys<'a>,
+    pub mutes: &'a Mutes,
+    /// Whether a sender sees only [`COMPAT_MAX_PER_CODE`] problems.
+    pub has_limited_sender: bool,
+    pub now: Timestamp,
+}
+
+impl Selection<'_> {
+    /// An event is sent regardless: it may report lost writes, and is not repeated.
+    fn is_muted(&self, key: &str, node: &str, problem: &Problem) -> bool {
+        // A cluster-wide problem has only the first of the nodes that report it.
+        let node = (!is_cluster_wide(key)).then_some(node);
+        !is_event(problem) && self.mutes.covers(node, problem, self.inputs, self.now)
+    }
+}
+
 /// The conditions at one instant.
 #[derive(Default)]
 pub struct Conditions {
     /// Each with its node, by a key that is the same on all senders.
     pub present: BTreeMap<String, (String, Problem)>,
-    /// The keys of the conditions that exist, but are muted or exceed a limit.
-    pub muted: BTreeSet<String>,
-    /// Nodes that are offline, paused or recovering, with their applications and sites, and the
-    /// applications on failed disks.
-    affected: BTreeSet<String>,
-    /// The reasons why online nodes cannot start pods.
-    failed_sandboxes: Vec<Cause>,
+    /// The keys of the conditions that exist, but are muted, follow from a failure or exceed a limit.
+    pub hidden: BTreeSet<String>,
     /// Whether more failovers are about to be reported.
     pub is_failing_over: bool,
-    has_older_sender: bool,
-    is_any_node_down: bool,
-    is_api_down: bool,
+    /// A node that is recovering counts as down.
+    failures: Failures,
 }
 
 impl Conditions {
-    pub fn observe(
-        inputs: &Inputs,
-        has_older_sender: bool,
-        downtimes: &mut Downtimes,
-        now: Timestamp,
-    ) -> Conditions {
+    pub fn observe(selection: &Selection, downtimes: &mut Downtimes) -> Conditions {
+        let inputs = selection.inputs;
         let status = &inputs.status;
         let mut conditions = Conditions {
-            has_older_sender,
+            failures: failures(inputs, downtimes, selection.now),
             ..Conditions::default()
         };
-        let down = down_nodes(inputs, downtimes, now);
-        conditions.is_any_node_down = !down.is_empty();
-        for node in &down {
-            conditions.affected.extend(dependents(status, &node.name));
-            conditions.affected.insert(node.name.clone());
-        }
-        for node in &status.nodes {
-            conditions.affected.extend(stopped_by_disk(status, node));
-            if inputs.reachability(&node.name) == Reachability::Online {
-                let problems = node.summary.iter().flat_map(|summary| &summary.problems);
-                let causes = problems.filter_map(Cause::failed_sandbox);
-                conditions.failed_sandboxes.extend(causes);
-            }
-        }
-        let masters = status.nodes.iter().filter(|node| node.master).count();
-        conditions.is_api_down = 2 * down.iter().filter(|node| node.master).count() >= masters;
         for node in &status.nodes {
             match inputs.reachability(&node.name) {
-                Reachability::Online => conditions.add_problems(node, node.name == status.node),
+                Reachability::Online => conditions.add_problems(node, selection),
                 // Its owner may have paused it in order to turn it off.
                 Reachability::Offline if !is_paused(node) || node.offline_s > Some(DAY.into()) => {
-                    let condition = (node.name.clone(), offline(status, node));
-                    conditions.present.insert(node.name.clone(), condition);
+                    let name = node.name.clone();
+                    let problem = offline(status, node);
+                    if selection.is_muted(&name, &name, &problem) {
+                        conditions.hidden.insert(name);
+                    } else {
+                        conditions.present.insert(name.clone(), (name, problem));
+                    }
                 }
                 _ => {}
             }
@@ -114,61 +95,42 @@ impl Conditions {
         conditions
     }
 
-    /// An event is sent regardless: it may report lost writes, and is not repeated.
-    pub fn mute(&mut self, mutes: &Mutes, inputs: &Inputs, now: Timestamp) {
-        self.present.retain(|key, (node, problem)| {
-            // A cluster-wide problem has only the first of the nodes that report it.
-            let node = (!key.starts_with('*')).then_some(&**node);
-            let is_muted = !is_event(problem) && mutes.covers(node, problem, inputs, now);
-            if is_muted {
-                self.muted.insert(key.clone());
-            }
-            !is_muted
-        });
-    }
-
-    fn add_problems(&mut self, node: &Node, is_own: bool) {
+    fn add_problems(&mut self, node: &Node, selection: &Selection) {
         self.is_failing_over |= node.reports(|summary| summary.failing_over);
-        let max = if self.has_older_sender {
-            COMPAT_MAX_PER_CODE
-        } else {
-            MAX_PER_CODE
-        };
+        let is_own = node.name == selection.inputs.status.node;
         let mut counts = BTreeMap::<&str, usize>::new();
         for problem in node.summary.iter().flat_map(|summary| &summary.problems) {
-            let count = counts.entry(&problem.code).or_default();
-            *count += 1;
-            if *count > max && !is_event(problem) {
-                // Its alert, if it has one, stays open.
-                self.muted.insert(key(&node.name, problem));
+            if !is_relevant(problem, node, is_own) {
                 continue;
             }
-            // The hints of other nodes may be outdated. A paused node still stores backups.
-            let is_relevant = (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
-                && (!is_paused(node) || is_listed(problem, "BACKUP NOTIFY VOLUME-DISK"))
-                && !has_code(problem, &REDUNDANT)
-                // Its monitor reports that.
-                && !is_failure_of(problem, HEARTBEAT)
-                && !self.is_consequence(problem);
-            if is_relevant || is_event(problem) {
-                let entry = self.present.entry(key(&node.name, problem));
+            let Some(key) = selection.keys.of(&node.name, problem) else {
+                continue;
+            };
+            let count = counts.entry(&problem.code).or_default();
+            let max = match is_cluster_wide(&key) {
+                true if selection.has_limited_sender => COMPAT_MAX_PER_CODE,
+                true => MAX_PER_CODE,
+                false => MAX_OWN_PER_CODE,
+            };
+            let is_hidden = (*count >= max && !is_event(problem))
+                || self.is_consequence(problem)
+                || selection.is_muted(&key, &node.name, problem);
+            // What is hidden takes no room from other problems, except in an older summary.
+            *count += usize::from(!is_hidden || selection.has_limited_sender);
+            if is_hidden {
+                // Its alert, if it has one, stays open.
+                self.hidden.insert(key);
+            } else {
+                let entry = self.present.entry(key);
                 entry.or_insert_with(|| (node.name.clone(), problem.clone()));
             }
         }
     }
 
     fn is_consequence(&self, problem: &Problem) -> bool {
-        if has_code(problem, &[Code::E_VOLUME_DISK]) {
-            return false;
-        }
-        let is_affected = |name| self.affected.contains(name);
-        (has_code(problem, &CAUSED_BY_ANY_NODE) && self.is_any_node_down)
-            || (is_listed(problem, CAUSED_BY_API) && self.is_api_down)
-            || (is_listed(problem, CAUSED_BY_NAMED) && names(&problem.what).any(is_affected))
-            || self
-                .failed_sandboxes
-                .iter()
-                .any(|cause| cause.explains(problem))
+        // In `status` it keeps its own fix, because the anchor may only be unreachable from there.
+        let is_about_anchors = problem.has_code(Code::E_MESH_ANCHORS);
+        self.failures.explains(problem) || (is_about_anchors && !self.failures.down.is_empty())
     }
 
     /// Returns the text that resolves an absent condition, unless it may only be hidden.
@@ -190,18 +152,46 @@ impl Conditions {
         }
         let is_ready = member.summary.as_ref()?.ready && !is_paused(member);
         let is_current = !problem.hint || node == inputs.status.node;
-        (is_ready && is_current && !self.is_consequence(problem)).then(|| problem.clone())
+        let may_be_hidden = self.is_consequence(problem) || self.failures.may_hide(problem);
+        (is_ready && is_current && !may_be_hidden).then(|| problem.clone())
     }
 }
 
-/// Returns the node's applications that the message about a failed disk names.
-fn stopped_by_disk(status: &ClusterStatus, node: &Node) -> Vec<String> {
-    let problems = node.summary.iter().flat_map(|summary| &summary.problems);
-    let disks = problems.filter(|problem| has_code(problem, &[Code::E_VOLUME_DISK]));
-    let named: Vec<_> = disks.flat_map(|problem| names(&problem.what)).collect();
-    let mut applications = dependents(status, &node.name);
-    applications.retain(|application| named.contains(&application.as_str()));
-    applications
+fn is_relevant(problem: &Problem, node: &Node, is_own: bool) -> bool {
+    // A paused node still stores backups and sends notifications.
+    let outlasts_pause = || {
+        matches!(problem.code.split('-').nth(1), Some("BACKUP" | "NOTIFY"))
+            || problem.has_code(Code::E_VOLUME_DISK)
+    };
+    // The hints of other nodes may be outdated.
+    let is_relevant = (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
+        && (!is_paused(node) || outlasts_pause())
+        && !has_code(problem, &REDUNDANT)
+        // Its monitor reports that.
+        && !is_failure_of(problem, HEARTBEAT);
+    is_relevant || is_event(problem)
+}
+
+fn failures(inputs: &Inputs, downtimes: &mut Downtimes, now: Timestamp) -> Failures {
+    let status = &inputs.status;
+    let down = down_nodes(inputs, downtimes, now);
+    let masters = status.nodes.iter().filter(|node| node.master).count();
+    let mut failures = Failures {
+        down: down.iter().map(|node| node.name.clone()).collect(),
+        is_api_down: 2 * down.iter().filter(|node| node.master).count() >= masters,
+        ..Failures::default()
+    };
+    failures.add_applications(status.applications());
+    let online = status
+        .nodes
+        .iter()
+        .filter(|node| inputs.is_online(&node.name));
+    for summary in online.flat_map(|node| &node.summary) {
+        for problem in &summary.problems {
+            failures.add_reported(problem);
+        }
+    }
+    failures
 }
 
 /// Returns the nodes that are offline, paused or recovering. Outages that are too short for an
@@ -223,30 +213,6 @@ fn down_nodes<'a>(inputs: &'a Inputs, downtimes: &mut Downtimes, now: Timestamp)
     inputs.status.nodes.iter().filter(is_down).collect()
 }
 
-/// Returns the words that may be names. That excludes the noun in "the site", and the second part
-/// of `namespace/name`.
-fn names(text: &str) -> impl Iterator<Item = &str> {
-    let words = text.split(' ');
-    let pairs = [""].into_iter().chain(words.clone()).zip(words);
-    let pairs = pairs.filter(|(before, _)| !["a", "the", "this", "no", "newest"].contains(before));
-    pairs.filter_map(|(_, word)| word.split(['/', ',', ':', ';', ')']).next())
-}
-
-/// Contains a space, unlike the key of an offline node, which is its name.
-fn key(node: &str, problem: &Problem) -> String {
-    if !is_listed(problem, CLUSTER_WIDE) {
-        return format!("{node} {}", problem.code);
-    }
-    // The cause after the colon may change while the problem lasts.
-    let summary = problem.what.split(": ").next().unwrap_or_default();
-    let mut stable = problem.clone();
-    stable.what = match problem.subject() {
-        Some(subject) if is_listed(problem, KEYED_BY_SUBJECT) => subject.into(),
-        _ => summary.into(),
-    };
-    format!("* {}", stable.key())
-}
-
 /// Whether a hint reports the past. It is sent once, and never resolved.
 pub fn is_event(problem: &Problem) -> bool {
     has_code(problem, &[Code::W_VOLUME_FAILED_OVER])
@@ -256,41 +222,6 @@ fn has_code(problem: &Problem, codes: &[Code]) -> bool {
     codes.iter().any(|code| code.as_str() == problem.code)
 }
 
-fn is_listed(problem: &Problem, prefixes: &str) -> bool {
-    let code = problem.code.get(2..).unwrap_or_default();
-    prefixes.split(' ').any(|prefix| code.starts_with(prefix))
-}
-
 fn is_paused(node: &Node) -> bool {
     node.summary.as_ref().is_some_and(|summary| summary.paused)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nouns_are_not_names() {
-        let names: Vec<_> = names("the site a.test: the Service blog/web").collect();
-        assert_eq!(names, ["the", "a.test", "the", "blog"]);
-    }
-
-    #[test]
-    fn every_listed_prefix_matches_a_code() {
-        for prefix in [
-            CAUSED_BY_API,
-            CAUSED_BY_NAMED,
-            CLUSTER_WIDE,
-            KEYED_BY_SUBJECT,
-        ]
-        .join(" ")
-        .split(' ')
-        {
-            let matches = |code: &Code| code.as_str()[2..].starts_with(prefix);
-            assert!(
-                !prefix.is_empty() && Code::ALL.iter().any(matches),
-                "{prefix}"
-            );
-        }
-    }
 }

@@ -90,6 +90,8 @@ impl Debouncer {
             let lasted = self.measure(key, revision, is_present, now);
             let (phase, episodes) = next_phase(old, is_present, now);
             let is_upgrade = problem.code == Code::E_UPGRADE_STOPPED.as_str();
+            let is_urgent =
+                problem.rules().is_urgent && matches!(phase, Phase::Firing | Phase::Flapping);
             let (elapsed, delay) = match (phase, old) {
                 (Phase::Reminder, _) if problem.hint => return,
                 (Phase::Reminder, Some(old)) if !old.is_open() => (lasted, WHILE_FLAPPING),
@@ -99,14 +101,14 @@ impl Debouncer {
                     (lasted, WHILE_FAILING_OVER)
                 }
                 _ if is_event(problem) => (lasted, IMMEDIATE),
-                (Phase::Firing | Phase::Flapping, _) if is_upgrade => (lasted, IMMEDIATE),
+                _ if is_urgent => (lasted, IMMEDIATE),
                 // A retry may stop again within minutes, which needs another message.
                 (Phase::Resolved, _) if is_upgrade => (lasted, ONLINE),
                 _ if !is_outage(key) => (lasted, PROBLEM),
                 (Phase::Resolved, _) => (lasted, ONLINE),
                 _ => (lasted, OFFLINE),
             };
-            is_due |= elapsed >= delay.due + margin;
+            is_due |= is_urgent || elapsed >= delay.due + margin;
             if elapsed >= delay.early {
                 let alert = Alert {
                     revision: revision.saturating_add(1),
@@ -126,7 +128,7 @@ impl Debouncer {
         for (key, alert) in &alerts.0 {
             if alert.is_open()
                 && !conditions.present.contains_key(key)
-                && !conditions.muted.contains(key)
+                && !conditions.hidden.contains(key)
                 && let Some(problem) = &alert.problem
                 && let Some(resolution) = conditions.resolution(inputs, &alert.node, problem)
             {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_cluster_status::Problem;
-use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+use hepto_cluster_status::{APPLICATION_ROLES, Problem};
+use hepto_diagnostic::{Code, Diagnostic, Role, diagnostic};
 use serde::{Deserialize, Serialize};
 
 use super::alerts::DAY;
+use super::compat;
 use super::inputs::Inputs;
 
 /// The longest mute. An ended one is kept as long, so that it outlasts every older copy.
@@ -76,7 +77,8 @@ impl Mutes {
         active.map(move |(subject, mute)| (subject, mute.ends_at.duration_since(now)))
     }
 
-    /// Whether a problem is muted. `node` is set if it concerns only that node.
+    /// Whether a problem is muted. `node` is set if it concerns only that node. One about several
+    /// applications or volumes is muted if all of them are.
     pub fn covers(
         &self,
         node: Option<&str>,
@@ -84,19 +86,25 @@ impl Mutes {
         inputs: &Inputs,
         now: Timestamp,
     ) -> bool {
-        let subject = problem.subject();
-        let mut sites = inputs
-            .status
-            .inventory
-            .iter()
-            .flat_map(|inventory| &inventory.sites);
-        let namespace = match sites.find(|site| Some(&*site.host) == subject) {
-            Some(site) => Some(&*site.namespace),
-            None => subject.and_then(|subject| subject.split('/').next()),
+        let is_muted = |name: &str| self.0.get(name).is_some_and(|mute| mute.ends_at > now);
+        let sites = || inputs.status.inventory.iter().flat_map(|all| &all.sites);
+        // An application includes its sites, workloads and volumes.
+        let is_included = |name: &str| {
+            is_muted(name)
+                || name
+                    .split_once('/')
+                    .is_some_and(|(namespace, _)| is_muted(namespace))
+                || sites().any(|site| site.host == name && is_muted(&site.namespace))
         };
-        let names = [Some(&*problem.code), subject, namespace, node];
-        self.active(now)
-            .any(|(muted, _)| names.contains(&Some(muted)))
+        let are_all_muted = |role| {
+            let mut names = problem.details.names(role).peekable();
+            names.peek().is_some() && names.all(is_included)
+        };
+        is_muted(&problem.code)
+            || node.is_some_and(is_muted)
+            || APPLICATION_ROLES.into_iter().any(are_all_muted)
+            || other_subject(problem).is_some_and(is_muted)
+            || compat::missing_subject(problem).is_some_and(is_included)
     }
 
     /// Changes with every mute.
@@ -147,5 +155,16 @@ fn is_known(subject: &str, inputs: &Inputs) -> bool {
         || inventory()
             .flat_map(|inventory| &inventory.sites)
             .any(|site| site.host == subject)
-        || problems.any(|problem| problem.subject() == Some(subject))
+        || problems.any(|problem| {
+            let mut roles = APPLICATION_ROLES.into_iter();
+            roles.any(|role| problem.details.names(role).any(|name| name == subject))
+                || other_subject(problem) == Some(subject)
+        })
+}
+
+/// Returns a DNS name, an image or the like, unless it could be mistaken for a node or an application.
+fn other_subject(problem: &Problem) -> Option<&str> {
+    let mut objects = problem.details.names(Role::Object);
+    let object = objects.find(|name| name.contains(['/', '.']));
+    object.or(compat::missing_subject(problem))
 }

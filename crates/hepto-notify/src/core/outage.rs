@@ -4,7 +4,7 @@ use hepto_cluster_status::{ClusterStatus, Impact, Node, Problem, abbreviate};
 use hepto_diagnostic::{Text, text};
 
 /// Returns the applications and sites that depend on a node.
-pub fn dependents(status: &ClusterStatus, node: &str) -> Vec<String> {
+fn dependents(status: &ClusterStatus, node: &str) -> Vec<String> {
     let Some(inventory) = &status.inventory else {
         return Vec::new();
     };

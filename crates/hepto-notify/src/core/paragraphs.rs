@@ -4,7 +4,7 @@ use hepto_base::Timestamp;
 use hepto_cluster_status::{Application, Group, group};
 use hepto_diagnostic::text;
 
-use super::alerts::{Alert, Phase};
+use super::alerts::{Alert, Phase, is_cluster_wide};
 use crate::message::translate;
 
 /// Takes the alerts with their keys, sorted by phase.
@@ -16,20 +16,19 @@ pub fn paragraphs(
 ) -> Vec<Vec<String>> {
     let mut paragraphs = Vec::new();
     for alerts in pending.chunk_by(|(_, first), (_, second)| first.phase == second.phase) {
-        let mut cluster_wide: Vec<&Alert> = Vec::new();
-        for (key, alert) in alerts {
-            if key.starts_with('*') {
-                cluster_wide.push(alert);
-            } else {
-                paragraphs.push(alert.lines(french, now));
+        let (cluster_wide, own): (Vec<_>, Vec<_>) = alerts
+            .iter()
+            .copied()
+            .partition(|(key, _)| is_cluster_wide(key));
+        let by_node = own.chunk_by(|(_, first), (_, second)| first.node == second.node);
+        for alerts in by_node.chain([&cluster_wide[..]]) {
+            let problems = alerts.iter().flat_map(|(_, alert)| &alert.problem);
+            for group in group(problems.collect(), Vec::new(), applications) {
+                let first = alerts
+                    .iter()
+                    .find(|(_, alert)| alert.problem.as_ref() == group.problems().next());
+                paragraphs.extend(first.map(|(_, alert)| lines(alert, &group, french, now)));
             }
-        }
-        let problems = cluster_wide.iter().flat_map(|alert| &alert.problem);
-        for group in group(problems.collect(), Vec::new(), applications) {
-            let first = cluster_wide
-                .iter()
-                .find(|alert| alert.problem.as_ref() == group.problems().next());
-            paragraphs.extend(first.map(|alert| lines(alert, &group, french, now)));
         }
     }
     paragraphs

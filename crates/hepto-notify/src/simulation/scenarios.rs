@@ -2,14 +2,18 @@
 
 mod delivery;
 mod failed_disk;
+mod mixed_versions;
 mod mutes;
 mod outages;
 mod pod_start;
 mod problems;
+mod renaming;
 mod senders;
+mod subjects;
 mod whole_node;
 
-use hepto_diagnostic::Code;
+use hepto_cluster_status::testing;
+use hepto_diagnostic::{Code, Details, Role, Rules, Scope, Subjects, Text, diagnostic, text};
 
 use super::*;
 
@@ -26,15 +30,74 @@ fn clusters(sizes: &[usize]) -> impl Iterator<Item = Simulation> {
 }
 
 fn problem(code: Code, what: &str) -> Problem {
+    problem_about(code, what, &[])
+}
+
+fn problem_about(code: Code, what: &str, subjects: &[(Role, &str)]) -> Problem {
+    let mut details = Details {
+        subjects: Some(Subjects::default()),
+        ..Details::default()
+    };
+    for (role, name) in subjects {
+        details.add(*role, name);
+    }
     Problem {
         code: code.to_string(),
         hint: code.is_hint(),
         what: what.into(),
         fix: Some("do this".into()),
+        details,
+        cluster_wide: Rules::of(code.as_str(), None).scope != Scope::Node,
         ..Problem::default()
     }
 }
 
 fn full_disk() -> Vec<Problem> {
     vec![problem(Code::W_LIMITS_DISK_HOST, "the disk is nearly full")]
+}
+
+/// The backup of a volume of mars is late on `node`.
+fn late(volume: &str, node: &str) -> Problem {
+    let age = Duration::from_hours(5);
+    Problem::from(&diagnostic!(
+        W_VOLUME_LATE::old,
+        volume,
+        primary = "mars",
+        node,
+        age
+    ))
+}
+
+fn crashing(namespace: &str, workload: &str) -> Problem {
+    Problem::from(&diagnostic!(
+        W_WORKLOAD_CRASHING::exits,
+        namespace,
+        workload,
+        pod = workload,
+        container = workload,
+        reason = "Error (1)"
+    ))
+}
+
+/// A site of the application blog has no pod.
+fn site_down(host: &str) -> Problem {
+    Problem::from(&diagnostic!(
+        W_SITE_DOWN::no_pod,
+        host,
+        namespace = "blog",
+        service = "web",
+        kind = "Ingress"
+    ))
+}
+
+fn failed_disk(applications: &str) -> Problem {
+    Problem::from(&diagnostic!(
+        E_VOLUME_DISK::failed,
+        disk = "/srv (/dev/sda1)",
+        node = "mars",
+        error = "Read-only file system",
+        applications,
+        impact = text!(volume_disk_impact, applications),
+        recovery = Text::verbatim("")
+    ))
 }

@@ -1,9 +1,14 @@
 //! A node's problems, grouped by cause.
 
 use hepto_cluster_status::{Application, Cause, ControlPlane, Group, Impact, Problem, group};
-use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Details, Diagnostic, diagnostic};
 
 use super::{Role, Status, unreachable};
+
+/// Whether a problem's subject is this node.
+fn is_about(details: &Details, node: &str) -> bool {
+    details.name(hepto_diagnostic::Role::Node) == Some(node)
+}
 
 impl Status {
     /// Returns the problems in both languages, in the same order.
@@ -40,7 +45,7 @@ impl Status {
         }
         let node = peer.name.as_str();
         let index = problems.iter().position(|problem| {
-            problem.has_code(Code::W_MESH_SILENT) && problem.what.split(' ').next() == Some(node)
+            problem.has_code(Code::W_MESH_SILENT) && is_about(&problem.details, node)
         });
         let outage = match index {
             Some(index) => self.problems[index].clone(),

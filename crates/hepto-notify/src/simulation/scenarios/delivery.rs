@@ -71,7 +71,7 @@ fn full_queue_still_accepts_an_offline_node() {
         .iter_mut()
         .for_each(|machine| machine.rejection = Some(0));
     for round in 0..6 {
-        let site = |index| problem(Code::W_SITE_DOWN, &format!("site{round}x{index} is down"));
+        let site = |index| site_down(&format!("site{round}x{index}.test"));
         cluster.machines[VENUS].problems = (0..64).map(site).collect();
         cluster.expect(12, &[]);
     }

@@ -3,18 +3,27 @@
 use super::*;
 
 #[test]
-fn failed_disk_is_one_message_without_its_consequences() {
+fn failed_disk_is_one_message_at_once_without_its_consequences() {
     for mut cluster in clusters(&[4]) {
-        let what = "the disk /srv (/dev/sda1) of mars has failed: Read-only file system; \
-            it has volumes of blog, whose backups have all stopped";
         for node in [MARS, VENUS] {
-            cluster.machines[node].problems = vec![problem(Code::E_VOLUME_DISK, what)];
+            cluster.machines[node].problems = vec![failed_disk("blog")];
         }
-        cluster.expect(60, &["/srv (/dev/sda1) of mars", "do this"]);
-        let crash = |what| vec![problem(Code::W_WORKLOAD_CRASHING, what)];
-        cluster.machines[PLUTO].problems = crash("blog/db keeps crashing");
+        cluster.expect(1, &["/srv (/dev/sda1) of mars", "fsck"]);
+        cluster.machines[PLUTO].problems = vec![crashing("blog", "db")];
         cluster.expect(120, &[]);
-        cluster.machines[PLUTO].problems = crash("shop/db keeps crashing");
+        cluster.machines[PLUTO].problems = vec![crashing("shop", "db")];
         cluster.expect(60, &["shop/db"]);
+    }
+}
+
+#[test]
+fn failed_backup_disk_does_not_wait_for_an_outage_to_settle() {
+    for mut cluster in clusters(&[4]) {
+        cluster.machines[VENUS].is_off = true;
+        cluster.expect(1, &[]);
+        let error = "Input/output error";
+        let disk = diagnostic!(W_BACKUP_DISK::unwritable, path = "/backups", error);
+        cluster.machines[PLUTO].problems = vec![Problem::from(&disk)];
+        assert_eq!(cluster.run_for(STEP).len(), 1);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::*;
 
 impl Simulation {
-    fn mute(&mut self, subject: &str, minutes: u64) -> Result<(), Code> {
+    pub(super) fn mute(&mut self, subject: &str, minutes: u64) -> Result<(), Code> {
         let now = self.clock(MARS);
         let notifier = &mut self.machines[MARS].notifier;
         let mut mutes = notifier.state.mutes.clone();
@@ -35,7 +35,7 @@ fn muted_master_is_reported_by_the_other_sender_when_the_mute_ends() {
 fn mute_stops_reminders_without_resolving_and_can_be_ended() {
     for subject in ["blog", "blog/web", "W-WORKLOAD-CRASHING"] {
         let mut cluster = Simulation::new(0, 2);
-        let crash = problem(Code::W_WORKLOAD_CRASHING, "blog/web keeps crashing");
+        let crash = crashing("blog", "web");
         cluster.machines[MARS].problems = vec![crash];
         cluster.mute("mars", 5 * DAY).unwrap();
         cluster.expect(15, &["keeps crashing"]);
@@ -60,7 +60,7 @@ fn application_includes_its_sites_and_a_master_excludes_the_cluster() {
     cluster.mute("blog", DAY).unwrap();
     cluster.mute("mars", DAY).unwrap();
     cluster.machines[MARS].problems = vec![
-        problem(Code::W_SITE_DOWN, "the site blog.example is down"),
+        site_down("blog.example"),
         problem(Code::W_PULL_LATE, "the last pull is old"),
     ];
     let messages = cluster.run(60).concat();

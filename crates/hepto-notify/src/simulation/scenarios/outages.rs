@@ -8,8 +8,8 @@ fn consequences_of_losing_mars() -> Vec<Problem> {
     vec![
         problem(Code::W_K3S_DEGRADED, "the node is no longer ready"),
         problem(Code::E_MESH_ANCHORS, "no anchor responds"),
-        problem(Code::W_VOLUME_LATE, "the backup of blog/data is old"),
-        problem(Code::W_SITE_DOWN, "the site blog.example is down"),
+        late("blog/data", "pluto"),
+        site_down("blog.example"),
     ]
 }
 
@@ -38,7 +38,7 @@ fn offline_home_is_one_daily_message_and_hides_no_other_problem() {
         cluster.machines[VENUS].is_off = true;
         cluster.machines[VESTA].is_off = true;
         cluster.expect(10, &["venus is offline", "vesta is offline"]);
-        cluster.machines[MARS].problems = vec![problem(Code::W_SITE_DOWN, "blog.example is down")];
+        cluster.machines[MARS].problems = vec![site_down("blog.example")];
         cluster.expect(60, &["blog.example"]);
         cluster.restart(MARS);
         cluster.expect(DAY, &["Still unresolved: venus", "vesta", "blog.example"]);
@@ -104,7 +104,7 @@ fn node_that_others_reach_is_not_offline() {
 fn short_outages_hide_a_late_backup_for_only_a_day() {
     let mut cluster = Simulation::new(0, 3);
     let mut messages = Vec::new();
-    cluster.machines[MARS].problems = vec![problem(Code::W_VOLUME_LATE, "venus has no backup")];
+    cluster.machines[MARS].problems = vec![late("blog/data", "venus")];
     for minute in 0..DAY + 60 {
         cluster.machines[VENUS].is_off = minute % 10 < 2;
         messages.extend(cluster.run(1));

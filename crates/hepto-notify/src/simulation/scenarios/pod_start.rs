@@ -5,17 +5,23 @@ use super::*;
 #[test]
 fn workloads_that_fail_for_the_same_cause_are_not_sent() {
     for mut cluster in clusters(&[3]) {
-        let cause = "the CNI plugin flannel is missing";
-        let what = format!("new pods cannot start on this node: {cause}");
-        cluster.machines[VENUS].problems = vec![problem(Code::W_K3S_PODS, &what)];
-        cluster.expect(60, &["venus", cause, "do this"]);
+        let cause = text!(pod_sandbox_plugin, plugin = "flannel");
+        let pods = diagnostic!(W_K3S_PODS::plugin, cause, error = "no plugin");
+        cluster.machines[VENUS].problems = vec![Problem::from(&pods)];
+        cluster.expect(60, &["venus", &cause.to_string(), "W-K3S-PODS"]);
         let unavailable = |cause| {
-            let what = format!("the Deployment blog/web has 0 of 1 pods ready: {cause}");
-            vec![problem(Code::W_WORKLOAD_UNAVAILABLE, &what)]
+            vec![Problem::from(&diagnostic!(
+                W_WORKLOAD_UNAVAILABLE,
+                kind = "Deployment",
+                namespace = "blog",
+                name = "web",
+                state = text!(workload_lacks_pods, ready = 0, wanted = 1),
+                cause
+            ))]
         };
         cluster.machines[MARS].problems = unavailable(cause);
         cluster.expect(120, &[]);
-        cluster.machines[MARS].problems = unavailable("no node can take its pod");
+        cluster.machines[MARS].problems = unavailable(text!(cause_no_pod));
         cluster.expect(60, &["blog/web"]);
     }
 }

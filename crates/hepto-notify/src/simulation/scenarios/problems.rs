@@ -31,8 +31,10 @@ fn each_lasting_problem_is_one_message_with_its_fix() {
             ),
         ] {
             for node in nodes {
+                let subject = (Role::Workload, what.split(' ').next().unwrap());
                 let what = format!("{what} for {node} min: cause{node}");
-                cluster.machines[*node].problems.push(problem(code, &what));
+                let problem = problem_about(code, &what, &[subject]);
+                cluster.machines[*node].problems.push(problem);
                 cluster.expect(
                     15,
                     if *node == nodes[0] {
@@ -78,7 +80,11 @@ fn each_failover_is_one_message_although_its_node_is_offline() {
     cluster.expect(10, &["pluto is offline"]);
     for time in ["2026-12-25T18:00:00Z", "2026-12-25T19:00:00Z"] {
         let what = format!("blog has failed over from pluto to the backup of {time}; later");
-        cluster.machines[MARS].problems = vec![problem(Code::W_VOLUME_FAILED_OVER, &what)];
+        cluster.machines[MARS].problems = vec![problem_about(
+            Code::W_VOLUME_FAILED_OVER,
+            &what,
+            &[(Role::Node, "pluto"), (Role::Time, time)],
+        )];
         cluster.expect(1, &[time]);
         cluster.expect(30, &[]);
     }
@@ -107,8 +113,8 @@ fn retried_upgrade_that_stops_again_is_sent_again() {
 #[test]
 fn problem_of_an_application_names_no_node_and_its_end_reads_as_an_end() {
     let mut cluster = Simulation::new(0, 2);
-    let what = "the site blog.example is down: no pod";
-    cluster.machines[MARS].problems = vec![problem(Code::W_SITE_DOWN, what)];
+    let what = "the site blog.example is down";
+    cluster.machines[MARS].problems = vec![site_down("blog.example")];
     let message = cluster.run(15).concat();
     assert!(message.starts_with(what) && message.contains("application's administrator"));
     cluster.machines[MARS].problems.clear();

@@ -66,7 +66,7 @@ fn stuck_failover_delays_the_report_of_another_by_five_minutes() {
 fn no_alert_is_raised_that_an_older_sender_would_resolve() {
     let mut cluster = Simulation::new(0, 2);
     cluster.machines[PLUTO].is_older_release = true;
-    let site = |index| problem(Code::W_SITE_DOWN, &format!("site{index}.test is down"));
+    let site = |index| site_down(&format!("site{index}.test"));
     cluster.machines[MARS].problems = (0..20).map(site).collect();
     cluster.expect(15, &["likewise"]);
     assert_eq!(cluster.machines[MARS].notifier.state.alerts.0.len(), 12);
