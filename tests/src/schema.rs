@@ -155,6 +155,11 @@ impl Validator<'_> {
             "maxItems" => value
                 .as_array()
                 .is_none_or(|items| items.len() as u64 <= count(rule)),
+            "uniqueItems" => {
+                let items = value.as_array().map_or(&[][..], Vec::as_slice);
+                let is_repeated = |index: usize| items[..index].contains(&items[index]);
+                *rule == false || !(0..items.len()).any(is_repeated)
+            }
             keyword if ANNOTATIONS.contains(&keyword) => true,
             keyword => panic!("unsupported keyword {keyword}"),
         }

@@ -22,6 +22,12 @@ fn manual_failover_after_a_power_cut_and_after_the_loss_of_the_directory() {
         let backed_up = cluster.acknowledged();
         cluster.run_with_retries("backup blog");
         cluster.assert_refused("failover blog --yes", "E-VOLUME-REFUSED");
+        let stderr = cluster.master().volume("failover blog --yes").unwrap_err();
+        let report = serde_json::from_str(stderr.lines().last().unwrap()).expect(&stderr);
+        hepto_tests::validate("error", &report).unwrap();
+        let error = &report["error"];
+        assert_eq!(error["variant"], "primary_alive", "{error}");
+        assert_eq!(error["subjects"], json!({ "node": ["venus"] }));
         cluster.assert_nothing_lost("venus");
 
         cluster.node_mut("venus").power_off();

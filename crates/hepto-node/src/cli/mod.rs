@@ -12,6 +12,7 @@ mod exec;
 mod help;
 mod import;
 mod ingress;
+mod json_error;
 mod k3s;
 mod kubeconfig;
 mod kubectl;
@@ -204,10 +205,11 @@ pub fn main() -> ExitCode {
                 return (*code).into();
             }
             eprintln!("error: {error:#}");
-            error
-                .downcast_ref::<Diagnostic>()
-                .map_or(Exit::Failed, Diagnostic::exit)
-                .into()
+            let Some(diagnostic) = error.downcast_ref::<Diagnostic>() else {
+                return Exit::Failed.into();
+            };
+            json_error::print(&matches, diagnostic);
+            diagnostic.exit().into()
         }
     }
 }

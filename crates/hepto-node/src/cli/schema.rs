@@ -47,6 +47,7 @@ mod tests {
     use super::*;
     use crate::cli::config::CheckReport;
     use crate::cli::ingress::IngressReport;
+    use crate::cli::json_error::ErrorReport;
     use crate::cli::master_snapshot::MasterSnapshotEntry;
 
     fn output<T: JsonSchema>() -> Schema {
@@ -55,7 +56,7 @@ mod tests {
     }
 
     /// The schemas of the config file and of every `--json` output.
-    fn all() -> [(&'static str, Schema); 22] {
+    fn all() -> [(&'static str, Schema); 23] {
         [
             (
                 "cluster-status",
@@ -65,6 +66,7 @@ mod tests {
             ("config-check", output::<CheckReport>()),
             ("config-diff", output::<hepto_config::Comparison>()),
             ("config-show", output::<hepto_config::EffectiveConfig>()),
+            ("error", output::<ErrorReport>()),
             ("ingress-status", output::<IngressReport>()),
             ("notify-list", output::<hepto_notify::NotifyReport>()),
             (
