@@ -3,7 +3,6 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use hepto_diagnostic::{Diagnostic, Exit};
@@ -47,17 +46,9 @@ pub fn print_report(
     Ok(print(lines.join("\n").as_bytes())?)
 }
 
-static HAS_PRINTED_JSON: AtomicBool = AtomicBool::new(false);
-
-/// Whether stdout has a JSON document, which a second one would make invalid.
-pub fn has_printed_json() -> bool {
-    HAS_PRINTED_JSON.load(Ordering::Relaxed)
-}
-
 /// Prints a report as indented JSON.
 pub fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
     let json = serde_json::to_string_pretty(report)? + "\n";
-    HAS_PRINTED_JSON.store(true, Ordering::Relaxed);
     Ok(print(json.as_bytes())?)
 }
 
