@@ -112,8 +112,11 @@ pub struct Site {
     /// The nodes of that application.
     #[schemars(with = "Vec<String>")]
     pub nodes: BTreeSet<String>,
-    /// Seconds for which one of its Services has had no ready pod, or no Gateway has served it; `null` if it is up.
+    /// Seconds for which requests have failed, one of its Services has had no ready pod, or no Gateway has served it; otherwise `null`.
     pub down_s: Option<Seconds>,
+    /// The ingress node that has requested it. Without this and `down_s`, it is unchecked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checked_by: Option<String>,
     /// The certificate's state, as in `ingress status`; `null` without `ingress enable`.
     pub certificate: Option<String>,
     /// The certificate's expiry in seconds since the Unix epoch.
@@ -162,7 +165,12 @@ impl Inventory {
 }
 
 impl Site {
-    /// Whether it is up, and its certificate is not known to need attention.
+    /// Whether it was not requested, and is not known to be down.
+    pub fn is_unchecked(&self) -> bool {
+        self.down_s.is_none() && self.checked_by.is_none()
+    }
+
+    /// Whether neither it nor its certificate is known to need attention.
     pub fn is_healthy(&self) -> bool {
         let certificate = self.certificate.as_deref();
         self.down_s.is_none() && matches!(certificate, None | Some("unknown" | "valid"))

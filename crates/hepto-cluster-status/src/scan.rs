@@ -2,6 +2,7 @@
 //! workloads, Jobs and deployments from Git.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
 
 use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::{Diagnostic, Text, diagnostic};
@@ -19,6 +20,8 @@ use crate::jobs::Jobs;
 use crate::object::{Key, NamespacedProblem, identifier, is_unmonitored, items, text, time};
 use crate::privileges::Privileges;
 use crate::scalable::ScalableKind;
+use crate::site_checks::SiteChecks;
+use crate::site_checks::verdicts::Verdicts;
 use crate::sites::{Host, Sites};
 use crate::suppressions::Suppressions;
 use crate::workloads::{Progress, Workloads};
@@ -61,6 +64,7 @@ pub struct Scan {
     warnings: BTreeMap<Key, Warning>,
     gitops: GitOps,
     sites: Sites,
+    verdicts: Verdicts,
     privileges: Privileges,
     is_provisioner_waiting: bool,
     unreadable: Vec<Diagnostic>,
@@ -69,7 +73,7 @@ pub struct Scan {
 impl Scan {
     /// The collections to list, in this order, each with the function that takes its objects.
     #[rustfmt::skip]
-    pub const COLLECTIONS: [(&str, AddObject); 27] = [
+    pub const COLLECTIONS: [(&str, AddObject); 28] = [
         (rbac::ROLES[0], |scan, object| scan.privileges.rbac.add_role(object)),
         (rbac::ROLES[1], |scan, object| scan.privileges.rbac.add_role(object)),
         (rbac::BINDINGS[0], |scan, object| scan.privileges.rbac.add_binding(object)),
@@ -93,6 +97,7 @@ impl Scan {
         ("/apis/argoproj.io/v1alpha1/applications", |scan, object| scan.gitops.add_argo(object)),
         ("/api/v1/services", |scan, object| scan.sites.add_service(object)),
         ("/apis/discovery.k8s.io/v1/endpointslices", |scan, object| scan.sites.add_slice(object)),
+        ("/apis/networking.k8s.io/v1/ingressclasses", |scan, object| scan.sites.targets.add_class(object)),
         (routes::GATEWAYS, |scan, object| scan.sites.add_gateway(object)),
         (RouteKind::Ingress.collection(), |scan, object| scan.add_route(RouteKind::Ingress, object)),
         (RouteKind::HttpRoute.collection(), |scan, object| scan.add_route(RouteKind::HttpRoute, object)),
@@ -136,6 +141,22 @@ impl Scan {
     pub fn add_unreadable(&mut self, resource: &str, error: &str) {
         let hint = diagnostic!(W_WORKLOAD_UNCHECKED, resource, error);
         self.unreadable.push(hint);
+    }
+
+    /// Gives `checks` the sites to request, and takes their results. Call it after
+    /// [`Scan::COLLECTIONS`]. A site whose objects show that it is down is not requested.
+    pub fn add_checks(&mut self, checks: &mut SiteChecks, now: Instant) {
+        let mut targets = std::mem::take(&mut self.sites.targets).finish();
+        targets.sites.retain(|host, target| {
+            self.sites.hosts[host].problem.is_none()
+                && !self.suppressions.namespaces.contains(&target.namespace)
+        });
+        for target in targets.sites.values_mut() {
+            target.nodes = self.application(&target.namespace).nodes.clone();
+        }
+        let invalid_annotations = std::mem::take(&mut targets.problems);
+        self.verdicts = checks.update(targets, now);
+        self.verdicts.problems.extend(invalid_annotations);
     }
 
     /// Returns the Events to list last, if any could show or explain a problem.
@@ -193,6 +214,7 @@ impl Scan {
 
     fn add_node(&mut self, node: &Value) {
         self.privileges.add_node(node);
+        self.sites.targets.add_node(node);
         let name = text(node, "/metadata/name");
         if let Some(zone) = node["metadata"]["labels"]["topology.kubernetes.io/zone"].as_str() {
             self.inventory.zones.insert(name.into(), zone.into());
@@ -327,6 +349,7 @@ impl Scan {
             .collect();
         problems.extend(self.privileges.problems.into_values());
         problems.extend(self.unreadable);
+        problems.extend(self.verdicts.problems);
         if self.is_provisioner_waiting {
             problems.push(diagnostic!(W_K3S_PROVISIONER::no_master));
         }
@@ -342,14 +365,19 @@ impl Scan {
         let down_s = old.and_then(|site| site.down_s);
         let down_s = down_s.map_or(Seconds(0), |seconds| seconds.saturating_add(previous.age_s));
         let nodes = self.application(&namespace).nodes.clone();
+        let verdict = self.verdicts.sites.remove(&host);
+        let is_down = problem.is_some() || verdict.as_ref().is_some_and(|verdict| verdict.is_down);
         self.inventory.sites.push(Site {
             host: host.clone(),
             namespace: namespace.clone(),
             nodes,
-            down_s: problem.is_some().then_some(down_s),
+            down_s: is_down.then_some(down_s),
+            checked_by: verdict.as_ref().map(|verdict| verdict.node.clone()),
             ..Site::default()
         });
-        let problem = problem?;
+        let Some(problem) = problem else {
+            return verdict?.problem;
+        };
         if down_s < MIN_DOWN_TIME {
             return None;
         }

@@ -7,11 +7,12 @@ use hepto_kube::routes::{Route, RouteKind, parents};
 use serde_json::Value;
 
 use crate::object::{identifier, items, qualified, text};
+use crate::site_checks::targets::TargetFinder;
 
 /// What one poll shows of a host.
 pub struct Host {
     pub namespace: String,
-    /// Set if it is down.
+    /// Set if its objects show that it is down.
     pub problem: Option<Diagnostic>,
 }
 
@@ -32,6 +33,7 @@ pub struct Sites {
     templates: Vec<Template>,
     gateways: Vec<Value>,
     pub hosts: BTreeMap<String, Host>,
+    pub targets: TargetFinder,
 }
 
 impl Sites {
@@ -44,6 +46,7 @@ impl Sites {
     }
 
     pub fn add_service(&mut self, service: &Value) {
+        self.targets.add_service(service);
         let name = qualified(service, text(service, "/metadata/name"));
         if service["spec"]["type"] == "ExternalName" {
             self.ready_services.insert(name);
@@ -62,6 +65,7 @@ impl Sites {
     }
 
     pub fn add_slice(&mut self, slice: &Value) {
+        self.targets.add_slice(slice);
         // The API defines a missing condition as ready.
         if items(slice, "/endpoints").any(|endpoint| endpoint["conditions"]["ready"] != false) {
             let name = text(slice, "/metadata/labels/kubernetes.io~1service-name");
@@ -75,6 +79,7 @@ impl Sites {
 
     pub fn add_route(&mut self, kind: RouteKind, object: &Value) {
         for route in kind.routes(object, &self.gateways) {
+            self.targets.add_route(kind, object, &route, &self.gateways);
             let problem = self.problem(kind, object, &route);
             let known = self.hosts.get(&route.host);
             let severity = |problem: &Option<Diagnostic>| {

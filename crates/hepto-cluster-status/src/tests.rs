@@ -8,6 +8,7 @@ mod pod_start;
 mod privileges;
 mod released;
 mod scan;
+mod site_checks;
 mod status;
 mod store;
 mod workloads;

@@ -21,6 +21,7 @@ const SITE_HEADERS: [&str; 5] = ["SITE", "APPLICATION", "STATE", "CERTIFICATE", 
 struct Entry {
     rows: Vec<Vec<String>>,
     is_healthy: bool,
+    is_unchecked: bool,
     has_offline_node: bool,
 }
 
@@ -43,9 +44,14 @@ impl Output {
         let total = entries.len();
         entries.retain(|entry| !entry.has_offline_node);
         let offline = total - entries.len();
+        entries.retain(|entry| !(entry.is_healthy && entry.is_unchecked));
+        let unchecked = total - offline - entries.len();
         entries.retain(|entry| !entry.is_healthy);
-        let healthy = total - offline - entries.len();
+        let healthy = total - offline - unchecked - entries.len();
         self.text += &format!("\n{noun}: {healthy} of {total} healthy");
+        if unchecked > 0 {
+            self.text += &format!(", {unchecked} unchecked");
+        }
         if offline > 0 {
             self.text += &format!(", {offline} on offline nodes");
         }
@@ -142,12 +148,14 @@ impl ClusterStatus {
         let applications = inventory.applications.iter().map(|application| Entry {
             rows: application_rows(application),
             is_healthy: application.is_healthy(),
+            is_unchecked: false,
             has_offline_node: self.has_offline_node(&application.nodes),
         });
         output.add_table("applications", &APPLICATION_HEADERS, applications.collect());
         let sites = inventory.sites.iter().map(|site| Entry {
             rows: vec![site_row(site, self)],
             is_healthy: site.is_healthy(),
+            is_unchecked: site.is_unchecked(),
             has_offline_node: self.has_offline_node(&site.nodes),
         });
         output.add_table("sites", &SITE_HEADERS, sites.collect());
@@ -254,6 +262,7 @@ fn site_row(site: &Site, status: &ClusterStatus) -> Vec<String> {
     let state = match site.down_s {
         Some(_) => "DOWN",
         None if status.has_offline_node(&site.nodes) => "NODE OFFLINE",
+        None if site.is_unchecked() => "unchecked",
         None => "up",
     };
     let certificate = site.certificate.as_deref().unwrap_or("unknown");

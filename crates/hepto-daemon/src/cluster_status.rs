@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use hepto_base::sync::lock;
 use hepto_base::{StateFile, Timestamp};
-use hepto_cluster_status::{ClusterStatus, Exchange, Scan, ScanState, Store};
+use hepto_cluster_status::{ClusterStatus, Exchange, Scan, ScanState, SiteChecks, Store};
 use hepto_config::Config;
 use hepto_control::Rejection;
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -57,6 +57,8 @@ pub struct Service {
     path: PathBuf,
     store: Mutex<Store>,
     kubernetes: Mutex<Kubernetes>,
+    /// Empty except on a master.
+    site_checks: Mutex<SiteChecks>,
     /// Locked during a poll.
     collections: tokio::sync::Mutex<Collections>,
     /// The end of the last query. Locked during a query, so that concurrent callers share it.
@@ -93,6 +95,7 @@ impl Service {
             path,
             store: Mutex::new(store),
             kubernetes: Mutex::default(),
+            site_checks: Mutex::default(),
             collections: Default::default(),
             last_query: Default::default(),
         });
@@ -192,6 +195,8 @@ impl Service {
             let Some(status) = self.refresh().await else {
                 return;
             };
+            // Before the poll, so that Traefik has had time to apply what the last one found.
+            self.check_sites();
             if round % CHECKS_PER_POLL == 0 {
                 self.count_poll();
                 self.poll_kubernetes(&status).await;
@@ -206,6 +211,25 @@ impl Service {
                 let service = self.clone();
                 saving = Some(spawn_blocking(move || service.save()));
             }
+        }
+    }
+
+    /// Starts the calls to ingress nodes that are due. The next scan has their results.
+    fn check_sites(self: &Arc<Self>) {
+        if lock(&self.kubernetes).client.is_none() {
+            return;
+        }
+        for (node, request) in lock(&self.site_checks).requests(Instant::now()) {
+            let service = self.clone();
+            self.runtime.spawn(async move {
+                let call = async { service.members.route(&node)?.call(&request).await };
+                let response = call.await;
+                if let Err(error) = &response {
+                    tracing::debug!(node, %error, "an ingress node cannot check the sites");
+                }
+                let now = Instant::now();
+                lock(&service.site_checks).on_response(&node, &request, response.ok(), now);
+            });
         }
     }
 
@@ -271,6 +295,7 @@ impl Service {
             )
             .await;
         }
+        scan.add_checks(&mut lock(&self.site_checks), Instant::now());
         let previous = lock(&self.store).own_inventory(Timestamp::now());
         let (inventory, mut problems, scan_state) = scan.finish(&previous.unwrap_or_default());
         problems.extend(warnings);

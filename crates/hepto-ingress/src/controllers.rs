@@ -5,8 +5,10 @@ mod certificate_retry;
 mod certificates;
 mod charts;
 mod gateway;
+mod hairpin;
 mod leader_job;
 mod own_node;
+mod service_addresses;
 mod solvers;
 pub mod state;
 

@@ -6,7 +6,8 @@
 //! the Services (`controllers`).
 //!
 //! The [`Service`] runs on every node and needs no master. It performs the checks and the DNS
-//! updates that `hepto-ingress-failover` decides on, and reports the [`status`].
+//! updates that `hepto-ingress-failover` decides on, and reports the [`status`]. An ingress node
+//! also requests the sites for the masters, which decide in `hepto-cluster-status` whether they are up.
 
 mod check_client;
 mod check_responder;
@@ -16,6 +17,8 @@ mod controllers;
 mod model;
 mod rest;
 mod service;
+mod site_checker;
+mod site_client;
 pub mod status;
 #[cfg(test)]
 mod tests;

@@ -29,6 +29,7 @@ use crate::controllers::state::{IngressState, StateExt, set};
 use crate::controllers::{self, Report};
 use crate::model::node_status::{NodeStatus, Problem};
 use crate::model::setup::{Delivery, Setup};
+use crate::site_checker::SiteChecker;
 use crate::status::{FamilyState, HostCertificate, IngressStatus, ReachabilityStatus};
 use crate::{check_client, check_responder};
 
@@ -52,6 +53,8 @@ pub struct Service {
     own: Option<OwnNode>,
     /// The host names of the cluster's sites; empty if they are unknown.
     hosts: Vec<String>,
+    /// `None` unless the owner has opted in.
+    site_checker: Option<Arc<SiteChecker>>,
     report: Report,
 }
 
@@ -69,6 +72,7 @@ impl Service {
             is_enabled,
             enter,
             inbox: Inbox::listen(&requests),
+            site_checker: is_enabled.then(|| SiteChecker::serve(&requests)),
             requests,
             checker: Checker::default(),
             checks: Tasks::new(THREAD_NAME),
@@ -166,6 +170,9 @@ impl Service {
         self.files.state.retry(Instant::now());
         while let Some(finish) = self.checks.pop_finished() {
             finish(self);
+        }
+        if let Some(checker) = &self.site_checker {
+            *lock(&checker.local) = self.own.as_ref().map(|own| (own.setup.clone(), overlay));
         }
         if let Some(own) = &mut self.own {
             for (to, message) in own.poll(&inputs(), overlay, &self.hosts, &mut self.files) {

@@ -5,8 +5,10 @@ mod charts;
 mod commands;
 mod delivery;
 mod gateway;
+mod hairpin;
 mod issuance;
 mod node_checks;
+mod site_client;
 mod solvers;
 
 use std::time::Duration;

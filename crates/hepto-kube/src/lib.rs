@@ -29,6 +29,7 @@ pub mod feature;
 pub mod field;
 pub mod ha;
 mod handle;
+pub mod ingress_names;
 mod input;
 mod json;
 mod lease;

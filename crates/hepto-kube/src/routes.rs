@@ -7,6 +7,17 @@ use crate::field::{items, text};
 /// The collection of all Gateways.
 pub const GATEWAYS: &str = "/apis/gateway.networking.k8s.io/v1/gateways";
 
+/// The matchers of Traefik's rules that need more than a host and a path.
+const CONDITIONS: [&str; 7] = [
+    "ClientIP",
+    "Header",
+    "HeaderRegexp",
+    "Method",
+    "PathRegexp",
+    "Query",
+    "QueryRegexp",
+];
+
 /// A kind of object that publishes websites.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum RouteKind {
@@ -26,6 +37,8 @@ pub struct Route {
     pub host: String,
     /// The path or its prefix; empty if it has neither.
     pub path: String,
+    /// Whether a plain GET of `path` may not match, as it also depends on a header or a pattern.
+    pub has_conditions: bool,
     /// Empty if it only redirects, or leads to something other than a Service.
     pub backends: Vec<Backend>,
 }
@@ -87,17 +100,21 @@ impl RouteKind {
 }
 
 impl Parent<'_> {
-    /// Returns the listeners that the reference selects.
-    pub fn listeners<'a>(&self, gateways: &'a [Value]) -> Vec<&'a Value> {
-        let is_named = |gateway: &&Value| {
+    /// Returns the Gateway, if it exists.
+    pub fn gateway<'a>(&self, gateways: &'a [Value]) -> Option<&'a Value> {
+        gateways.iter().find(|gateway| {
             gateway["metadata"]["namespace"] == self.namespace
                 && gateway["metadata"]["name"] == self.name
-        };
+        })
+    }
+
+    /// Returns the listeners that the reference selects.
+    pub fn listeners<'a>(&self, gateways: &'a [Value]) -> Vec<&'a Value> {
         let is_selected = |listener: &&Value| {
             self.section.is_none_or(|name| listener["name"] == name)
                 && self.port.is_none_or(|port| listener["port"] == port)
         };
-        let named = gateways.iter().filter(is_named);
+        let named = self.gateway(gateways).into_iter();
         let listeners = named.flat_map(|gateway| items(&gateway["spec"]["listeners"]));
         listeners.filter(is_selected).collect()
     }
@@ -137,6 +154,7 @@ fn of_ingress(spec: &Value) -> Vec<Route> {
             Route {
                 host: text(&rule["host"]).into(),
                 path: path.into(),
+                has_conditions: false,
                 backends: backend.into_iter().collect(),
             }
         };
@@ -166,10 +184,20 @@ fn of_http_route(route: &Value, gateways: &[Value]) -> Vec<Route> {
     }
     let mut routes = Vec::new();
     for rule in items(&route["spec"]["rules"]) {
-        let path = &rule["matches"][0]["path"];
+        let matcher = &rule["matches"][0];
+        let path = &matcher["path"];
         let is_pattern = path["type"] == "RegularExpression";
         let path = if is_pattern { "" } else { text(&path["value"]) };
-        routes.extend(for_hosts(&hosts, path, &rule["backendRefs"]));
+        let has_conditions = is_pattern
+            || !items(&matcher["headers"]).is_empty()
+            || !items(&matcher["queryParams"]).is_empty()
+            || matcher["method"].is_string();
+        routes.extend(for_hosts(
+            &hosts,
+            path,
+            has_conditions,
+            &rule["backendRefs"],
+        ));
     }
     routes
 }
@@ -181,13 +209,16 @@ fn of_ingress_route(spec: &Value) -> Vec<Route> {
         let hosts = arguments(rule, "Host");
         let paths = [arguments(rule, "PathPrefix"), arguments(rule, "Path")].concat();
         let path = paths.first().copied().unwrap_or_default();
-        routes.extend(for_hosts(&hosts, path, &route["services"]));
+        let is_used = |matcher: &&str| !arguments(rule, matcher).is_empty();
+        // Each path may belong to another host.
+        let has_conditions = CONDITIONS.iter().any(is_used) || (hosts.len() > 1 && paths.len() > 1);
+        routes.extend(for_hosts(&hosts, path, has_conditions, &route["services"]));
     }
     routes
 }
 
 /// HTTPRoutes and IngressRoutes refer to Services with the same fields.
-fn for_hosts(hosts: &[&str], path: &str, references: &Value) -> Vec<Route> {
+fn for_hosts(hosts: &[&str], path: &str, has_conditions: bool, references: &Value) -> Vec<Route> {
     let is_used = |reference: &&Value| has_kind(reference, "Service") && reference["weight"] != 0;
     let backend = |reference: &Value| Backend {
         namespace: reference["namespace"].as_str().map(Into::into),
@@ -209,6 +240,7 @@ fn for_hosts(hosts: &[&str], path: &str, references: &Value) -> Vec<Route> {
         .map(|host| Route {
             host: host.to_ascii_lowercase(),
             path: path.into(),
+            has_conditions,
             backends: backends.clone(),
         })
         .collect()

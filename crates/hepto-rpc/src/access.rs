@@ -110,6 +110,8 @@ pub const K3S_UPGRADE: Rule = rule("upgrade_k3s", Masters, Optional, 1024, 20);
 /// Delivers or requests a node's summary for the cluster status.
 pub const SUMMARY_EXCHANGE: Rule = rule("exchange_summary", Members, Required, 513 << 10, 20);
 
+/// Has an ingress node request sites through its own controller.
+pub const SITE_CHECK: Rule = rule("check_sites", Masters, Required, 1 << 20, 120);
 /// A datagram with the state of an ingress node. Datagrams are accepted only from the tunnel.
 pub const INGRESS_ANNOUNCE: Rule = rule("announce", Members, Optional, MAX_DATAGRAM_BYTES, 0);
 /// A datagram that requests a check of a public address.

@@ -93,7 +93,7 @@ pub fn account_condition(issuer: &Value) -> Option<&Value> {
     conditions.find(|ready| ready["type"] == "Ready" && ready["observedGeneration"] == *generation)
 }
 
-fn traefik_service() -> Value {
+pub fn traefik_service() -> Value {
     json!({ "spec": {
         "type": "LoadBalancer",
         "loadBalancerClass": LOAD_BALANCER_CLASS,

@@ -310,6 +310,7 @@ impl Node {
                 &problem.message,
                 problem.fix.as_deref(),
             )
+            .with_details(problem.details.clone())
         });
         Node {
             name: node.name.clone(),

@@ -1,8 +1,8 @@
 //! Keeps the objects that depend on the set of approved ingress nodes: their label and annotations,
-//! their access to the setup, the check route's endpoints, and the addresses in the status of
-//! Traefik's Services.
+//! their access to the setup, the check route's endpoints, and the Services with their public
+//! addresses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -13,23 +13,25 @@ use hepto_kube::Error;
 use hepto_kube::feature::{
     Context, FIELD_MANAGER, NOT_FOUND, NodeExt, Outcome, Reconciler, Requeue, State, tolerate,
 };
-use hepto_kube::field::{items, text};
+use hepto_kube::field::text;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::hairpin;
 use super::own_node::parse_setup;
+use super::service_addresses::{self, IpMode};
 use super::state::{StateExt, set};
 use crate::cluster::manifests::{
-    CHECK_ENDPOINTS, CHECK_SERVICE, HAIRPIN_SERVICE, PUBLISHED_SERVICE, ROLE, ROLE_BINDING, SECRET,
+    CHECK_ENDPOINTS, CHECK_SERVICE, PUBLISHED_SERVICE, ROLE, ROLE_BINDING, SECRET,
 };
 use crate::model::node_status::{IngressNode, has_label, revision};
 use crate::model::object_names::{
     APPROVED_LABEL, CHECK, HOSTS_ANNOTATION, RESPONDER_PORT, REVISION_ANNOTATION, SETUP,
 };
 use crate::model::site_hosts;
-use crate::rest::{Object, is_managed};
+use crate::rest::is_managed;
 
 /// How often the leader reads the Secret from its own API server.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -127,8 +129,14 @@ impl Reconciler for ApprovedNodes {
         mark(context, input, nodes, &revision).await?;
         if !is_current {
             apply_endpoints(client, nodes).await?;
+        }
+        if settings.manages_traefik() {
+            hairpin::label_pods(client).await?;
+        }
+        if !is_current {
             if settings.manages_traefik() {
                 publish_addresses(client, nodes).await?;
+                hairpin::apply_services(client, nodes).await?;
             }
             self.applied = Some((revision, nodes.clone(), Instant::now()));
         }
@@ -237,24 +245,11 @@ async fn apply_endpoints(client: &Client, nodes: &[IngressNode]) -> Result<(), E
     CHECK_ENDPOINTS.apply(client, slice).await.map(drop)
 }
 
-/// kube-proxy forwards a `VIP` address to the Service's pods on every node, and ignores a `Proxy`
-/// address (`IsVIPMode` in its pkg/proxy). So pods, and cert-manager's self-check, reach every
-/// public address without NAT hairpinning, while external-dns sees the addresses of one node only.
+/// Sets the addresses that Traefik copies into the status of each Ingress, for external-dns.
 async fn publish_addresses(client: &Client, nodes: &[IngressNode]) -> Result<(), Error> {
-    let ready = nodes.iter().filter(|node| node.is_ready);
-    let all: BTreeSet<IpAddr> = ready
-        .flat_map(|node| node.status.usable_addresses())
-        .collect();
-    let all: Vec<IpAddr> = all.into_iter().collect();
-    if listed_addresses(client, HAIRPIN_SERVICE).await? != all {
-        set_addresses(client, HAIRPIN_SERVICE, &all, "VIP").await?;
-    }
-    let current = listed_addresses(client, PUBLISHED_SERVICE).await?;
+    let current = service_addresses::get(client, PUBLISHED_SERVICE).await?;
     let published = choose_published(nodes, &current);
-    if published != current {
-        set_addresses(client, PUBLISHED_SERVICE, &published, "Proxy").await?;
-    }
-    Ok(())
+    service_addresses::set(client, PUBLISHED_SERVICE, &published, IpMode::Proxy).await
 }
 
 /// Returns the addresses of one node, because many clients do not try a second A record in time.
@@ -277,23 +272,4 @@ fn choose_published(nodes: &[IngressNode], current: &[IpAddr]) -> Vec<IpAddr> {
         // external-dns would delete the records, and resolvers would cache their absence.
         None => current.to_vec(),
     }
-}
-
-async fn listed_addresses(client: &Client, service: Object<'_>) -> Result<Vec<IpAddr>, Error> {
-    let service = service.require(client).await?;
-    let entries = items(&service["status"]["loadBalancer"]["ingress"]).iter();
-    let addresses = entries.filter_map(|entry| text(&entry["ip"]).parse().ok());
-    Ok(addresses.collect())
-}
-
-async fn set_addresses(
-    client: &Client,
-    service: Object<'_>,
-    addresses: &[IpAddr],
-    mode: &str,
-) -> Result<(), Error> {
-    let entry = |ip: &IpAddr| json!({ "ip": ip, "ipMode": mode });
-    let entries: Value = addresses.iter().map(entry).collect();
-    let patch = json!({ "status": { "loadBalancer": { "ingress": entries } } });
-    service.patch(client, "/status", &patch).await.map(drop)
 }

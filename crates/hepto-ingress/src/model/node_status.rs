@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Details, Diagnostic};
 use hepto_ingress_failover::FamilyState::{Reachable, Unchecked};
 use hepto_ingress_failover::{DnsRole, ReachabilityStatus};
 use hepto_kube::Ready;
@@ -39,6 +39,9 @@ pub struct Problem {
     pub message: String,
     /// The fix, in English.
     pub fix: Option<String>,
+    /// Its variant and subjects.
+    #[serde(flatten)]
+    pub details: Details,
 }
 
 /// A Node whose owner has opted in.
@@ -64,6 +67,7 @@ impl From<&Diagnostic> for Problem {
             code: diagnostic.code().as_str().into(),
             message: diagnostic.message(),
             fix: diagnostic.fix(),
+            details: diagnostic.details().clone(),
         }
     }
 }

@@ -35,7 +35,9 @@ async fn later_opt_in_needs_approval_except_on_a_master() {
     pass(600).await;
     assert_privileged(&cluster, &["mars"]);
     assert_eq!((token(&mars), token(&pluto)), (Some("token".into()), None));
-    for (service, mode) in [("hepto-traefik", "Proxy"), ("hepto-ingress-hairpin", "VIP")] {
+    let [own, unapproved] = ["mars", "pluto"].map(|node| hairpin::service(&cluster, node));
+    assert!(addresses(&cluster, &unapproved).is_null());
+    for (service, mode) in [("hepto-traefik", "Proxy"), (&own, "VIP")] {
         let expected = json!([{ "ip": "192.0.2.1", "ipMode": mode }]);
         assert_eq!(addresses(&cluster, service), expected);
     }

@@ -88,17 +88,18 @@ async fn access_ends_when_a_node_opts_out_or_is_deleted() {
     assert_eq!(readers(&cluster), ["system:node:pluto"]);
     assert!(!cluster.get("nodes/ceres").to_string().contains("ingress"));
 
+    let hairpin = format!("services/{}", hairpin::service(&cluster, "pluto"));
     cluster.delete("nodes/pluto");
     pass(10).await;
     assert!(readers(&cluster).is_empty());
-    assert_eq!(addresses(&cluster, "hepto-ingress-hairpin"), json!([]));
+    assert!(cluster.get(&hairpin).is_null());
     let reads = cluster.count(READ_SECRET);
     pass(600).await;
     assert_eq!(cluster.count(READ_SECRET), reads);
 }
 
 #[tokio::test(start_paused = true)]
-async fn pods_get_every_public_address_and_external_dns_one_nodes() {
+async fn external_dns_gets_the_addresses_of_one_node() {
     let (cluster, [mars, ceres, pluto]) = start();
     opt_in(&[&ceres, &pluto]).await;
     enable(&cluster, "").await.unwrap();
@@ -113,8 +114,6 @@ async fn pods_get_every_public_address_and_external_dns_one_nodes() {
     published("192.0.2.2").await;
     publish(&ceres, "192.0.2.1", Reachable);
     published("192.0.2.2").await;
-    let all = ["192.0.2.1", "192.0.2.2"].map(|ip| json!({ "ip": ip, "ipMode": "VIP" }));
-    assert_eq!(addresses(&cluster, "hepto-ingress-hairpin"), json!(all));
 
     publish_as(DnsRole::Active, &ceres, "192.0.2.1", Reachable);
     published("192.0.2.1").await;

@@ -158,6 +158,7 @@ strings! {
     site: "Site", "Site";
     site_up: "Up", "En service";
     site_node_offline: "Node offline", "Nœud hors ligne";
+    site_unchecked: "Unchecked", "Non vérifié";
     site_down: "Down", "En panne";
     certificate: "Certificate", "Certificat";
     certificate_valid: "Valid until {0}", "Valide jusqu’au {0}";

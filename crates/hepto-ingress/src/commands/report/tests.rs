@@ -65,6 +65,7 @@ fn overview() -> Overview {
         code: "W-PORT-CONFLICT".into(),
         message: "the router forwards TCP port 80 to another device".into(),
         fix: Some("remove that rule".into()),
+        ..Problem::default()
     });
     nodes[2].is_ready = false;
     Overview {

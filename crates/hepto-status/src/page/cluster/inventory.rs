@@ -31,7 +31,8 @@ pub fn sections(status: &ClusterStatus, language: Language) -> Markup {
         (application(entry, language), is_healthy)
     });
     let sites = inventory.sites.iter().map(|entry| {
-        let is_healthy = entry.is_healthy() && !status.has_offline_node(&entry.nodes);
+        let is_healthy =
+            entry.is_healthy() && !entry.is_unchecked() && !status.has_offline_node(&entry.nodes);
         (site(entry, status, language), is_healthy)
     });
     let sections = [
@@ -95,6 +96,7 @@ fn site(site: &Site, status: &ClusterStatus, language: Language) -> Markup {
     let (state, is_down) = match site.down_s {
         Some(_) => (strings.site_down, true),
         None if status.has_offline_node(&site.nodes) => (strings.site_node_offline, true),
+        None if site.is_unchecked() => (strings.site_unchecked, false),
         None => (strings.site_up, false),
     };
     let (template, is_failure) = match site.certificate.as_deref() {
