@@ -56,7 +56,7 @@ OPTIONAL = {
     "release-build": [],
     "released": [],
     "synapse": [],
-    "wordpress": ["ingress_tutorial", "ingress_after_a_takeover"],
+    "wordpress": ["ingress_tutorial", "ingress_after_a_takeover", "ingress_site_alerts"],
 }
 FROM_PATH = {"gitea", "helm", "kubectl"}
 # The images that the conformance tests run. The other end-to-end tests use gigabytes more.

@@ -1,6 +1,7 @@
 //! Websites that stay online when a home does not: real Traefik and cert-manager, routers with
 //! miniupnpd, DNS with a caching resolver, an ACME server, and a visitor who verifies certificates.
 
+pub mod alerts;
 mod causes;
 mod charts;
 pub mod dns;
@@ -12,6 +13,7 @@ mod masters;
 mod outages;
 pub mod procedures;
 mod removal;
+pub mod requests;
 pub mod services;
 mod site;
 mod streams;

@@ -49,6 +49,24 @@ fn ingress_maintenance() {
 }
 
 #[test]
+fn ingress_requests_from_inside() {
+    run(
+        "Checks of sites, and a site that calls itself",
+        TEST_TIMEOUT,
+        ingress::requests::check,
+    );
+}
+
+#[test]
+fn ingress_site_alerts() {
+    run(
+        "Notifications about a broken site",
+        ingress::alerts::TIMEOUT,
+        ingress::alerts::check,
+    );
+}
+
+#[test]
 fn ingress_guides() {
     run(
         "The guides for a published site",

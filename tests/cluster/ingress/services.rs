@@ -51,9 +51,9 @@ pub struct Services {
     pebble: Daemon,
     /// A second Pebble, whose root nobody trusts.
     _staging: Daemon,
-    /// The CA of the servers' own certificates, in PEM.
-    authority: String,
     authority_file: PathBuf,
+    /// The servers' own certificate, which also covers the sites.
+    identity: Identity,
 }
 
 impl Services {
@@ -86,7 +86,7 @@ impl Services {
             dns.set_addresses(host, &ADDRESSES);
         }
 
-        let identity = Identity::new(&HOSTS);
+        let identity = Identity::new(&[&HOSTS[..], &["*.example.org"]].concat());
         let provider = dns.clone();
         let handler = Arc::new(move |request: &Request| {
             let host = request.header("host").unwrap_or_default();
@@ -138,14 +138,16 @@ impl Services {
             dns,
             pebble,
             _staging: staging,
-            authority: identity.authority,
             authority_file,
+            identity,
         }
     }
 
     /// Adds an admission policy that gives every HelmChart the CA of the lab's repositories.
     pub fn prepare_cluster(&self, master: &Node) -> Result<(), String> {
-        let authority = json!(self.authority).to_string().replace("\\r", "");
+        let authority = json!(self.identity.authority)
+            .to_string()
+            .replace("\\r", "");
         let policy = include_str!("chart-ca.yaml").replace("CERTIFICATE", &authority);
         let probe = json!({
             "apiVersion": "helm.cattle.io/v1", "kind": "HelmChart",
@@ -159,6 +161,19 @@ impl Services {
             ensure(chart.contains("repoCA"), chart)
         };
         wait_for(is_enforced)
+    }
+
+    /// Returns the manifests of a namespace and of a TLS Secret that needs no ACME order.
+    pub fn certificate_secret(&self, namespace: &str, name: &str) -> String {
+        let data = json!({ "tls.crt": self.identity.certificate, "tls.key": self.identity.key });
+        let items = json!([
+            { "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": namespace } },
+            {
+                "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
+                "metadata": { "namespace": namespace, "name": name }, "stringData": data,
+            },
+        ]);
+        json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string()
     }
 
     /// The options of `ingress enable` that select Pebble.

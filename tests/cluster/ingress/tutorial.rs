@@ -28,7 +28,7 @@ use crate::report::Report;
 
 pub const NODES: [&str; 3] = ["grumpy", "sleepy", "happy"];
 /// Repository and source of each image that this test needs besides those of [`Services`].
-const IMAGES: [(&str, &str); 4] = [
+pub const IMAGES: [(&str, &str); 4] = [
     ("rancher/local-path-provisioner", K3S),
     ("rancher/mirrored-library-busybox", K3S),
     ("wordpress", FROM_EXAMPLE),

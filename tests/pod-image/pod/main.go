@@ -3,6 +3,7 @@
 //	pod pause                      wait for SIGTERM
 //	pod serve PORT                 send the pod's name and the client's address to each TCP client
 //	pod web PORT                   serve the test website over HTTP; see web.go
+//	pod visit URL COUNT            request a page on new connections; print how many succeeded
 //	pod ask HOST:PORT              connect to a server and print its response
 //	pod echo ADDRESS [SIZE]        send one ICMP echo request of SIZE bytes, without fragmentation
 //	pod watch ADDRESS SECONDS      send an echo request every 20 ms; print the longest outage
@@ -36,6 +37,8 @@ func main() {
 		err = serve(words[1])
 	case words[0] == "web":
 		err = web(words[1])
+	case words[0] == "visit":
+		err = visit(words[1], words[2])
 	case words[0] == "ask":
 		err = ask(words[1])
 	case words[0] == "echo":
@@ -51,8 +54,8 @@ func main() {
 	case words[0] == "fill":
 		err = fill(words[1])
 	default:
-		err = fmt.Errorf("pause | serve PORT | web PORT | ask HOST:PORT | echo ADDRESS [SIZE] | watch ADDRESS SECONDS |" +
-			" names NAME SECONDS | silent udp|tcp HOST:PORT … | take | fill FILE")
+		err = fmt.Errorf("pause | serve PORT | web PORT | visit URL COUNT | ask HOST:PORT | echo ADDRESS [SIZE] |" +
+			" watch ADDRESS SECONDS | names NAME SECONDS | silent udp|tcp HOST:PORT … | take | fill FILE")
 	}
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "pod: %v\n", err)

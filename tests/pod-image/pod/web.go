@@ -2,11 +2,13 @@ package main
 
 import (
 	"crypto/sha1"
+	"crypto/tls"
 	"encoding/base64"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"strconv"
 )
 
 // websocketGUID is appended to the client's key in the opening handshake (RFC 6455, section 1.3).
@@ -15,11 +17,17 @@ const websocketGUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 // web serves the test website:
 //
 //	/               the node in $NODE, and the client address that the ingress controller reports
+//	/missing        Go's default 404, which is also Traefik's
+//	/broken         status 500
 //	/stream/upload  the size of the request body
 //	/stream/socket  a WebSocket that echoes short messages
 func web(port string) error {
 	http.HandleFunc("/", func(response http.ResponseWriter, request *http.Request) {
 		fmt.Fprintln(response, os.Getenv("NODE"), request.Header.Get("X-Real-Ip"))
+	})
+	http.HandleFunc("/missing", http.NotFound)
+	http.HandleFunc("/broken", func(response http.ResponseWriter, _ *http.Request) {
+		http.Error(response, "broken", http.StatusInternalServerError)
 	})
 	http.HandleFunc("/stream/upload", func(response http.ResponseWriter, request *http.Request) {
 		size, err := io.Copy(io.Discard, request.Body)
@@ -31,6 +39,29 @@ func web(port string) error {
 	})
 	http.HandleFunc("/stream/socket", echoWebsocket)
 	return http.ListenAndServe(":"+port, nil)
+}
+
+// visit accepts any certificate, because the image has no CAs.
+func visit(url, count string) error {
+	total, err := strconv.Atoi(count)
+	if err != nil {
+		return err
+	}
+	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	client := http.Client{Transport: transport, Timeout: timeout}
+	succeeded := 0
+	for attempt := 0; attempt < total; attempt++ {
+		response, err := client.Get(url)
+		if err != nil {
+			continue
+		}
+		response.Body.Close()
+		if response.StatusCode == http.StatusOK {
+			succeeded++
+		}
+	}
+	fmt.Printf("%d of %d\n", succeeded, total)
+	return nil
 }
 
 // echoWebsocket supports only masked frames of up to 125 bytes.

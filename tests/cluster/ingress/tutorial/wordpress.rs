@@ -73,6 +73,11 @@ pub fn check_password(master: &Node, visitor: &Visitor) -> Result<String, String
 
 /// Submits the form of WordPress's installer.
 pub fn install(visitor: &Visitor, password: &str) -> Result<String, String> {
+    install_at(visitor, URL, password)
+}
+
+/// Like [`install`], for another site.
+pub fn install_at(visitor: &Visitor, url: &str, password: &str) -> Result<String, String> {
     let form = format!(
         "weblog_title={TITLE}&user_name=admin&admin_email=admin@example.org\
          &admin_password=for-this-test&admin_password2=for-this-test"
@@ -80,7 +85,7 @@ pub fn install(visitor: &Visitor, password: &str) -> Result<String, String> {
     let mut curl = Visitor::curl();
     curl.args(["--ipv4", "--max-time", &TIMEOUT.as_secs().to_string()]);
     curl.args(["--user", &format!("admin:{password}"), "--data", &form]);
-    curl.arg(format!("{URL}wp-admin/install.php?step=2"));
+    curl.arg(format!("{url}wp-admin/install.php?step=2"));
     output(visitor.space(), &mut curl, "")
 }
 
