@@ -5,6 +5,7 @@ mod cpu_usage;
 mod disk_pressure;
 mod kubelet_eviction;
 pub mod kubelet_reserve;
+mod largest_claims;
 mod memory_pressure;
 
 use std::path::Path;

@@ -14,6 +14,9 @@ use hepto_status::format::bytes;
 use rustix::fs::statvfs;
 
 use super::kubelet_eviction::{self, DEFAULT_RECLAIM_PERCENT, DEFAULT_THRESHOLD_PERCENT};
+use super::largest_claims::{
+    ALL_DIRECTORIES, BULK_DIRECTORIES, FullDisk, LargestClaims, MAIN_DIRECTORIES,
+};
 
 /// Same interval as kubelet's own check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,7 +29,16 @@ const BULK_WARNING_PERCENT: u64 = 5;
 struct Measurement {
     status: Result<DiskStatus, sandbox::Error>,
     host: Option<HostDisk>,
-    volume_problems: Vec<Diagnostic>,
+    volumes: VolumeStorage,
+}
+
+/// The state of the volume images and the bulk disk.
+#[derive(Debug, Default)]
+struct VolumeStorage {
+    problems: Vec<Diagnostic>,
+    has_bulk_disk: bool,
+    /// Set while the bulk disk is nearly full.
+    full_bulk_disk: Option<FullDisk>,
 }
 
 /// One of the host's file systems, in bytes.
@@ -72,7 +84,8 @@ pub struct DiskMonitor {
     has_default_thresholds: bool,
     /// The host's disk, while it is nearly full and pods have no limit.
     host_pressure: Option<HostDisk>,
-    volume_problems: Vec<Diagnostic>,
+    volumes: VolumeStorage,
+    largest_claims: LargestClaims,
 }
 
 impl DiskMonitor {
@@ -88,7 +101,8 @@ impl DiskMonitor {
             has_default_thresholds: config.k3s.is_some()
                 && !kubelet_eviction::is_set_by_operator(config, "eviction-"),
             host_pressure: None,
-            volume_problems: Vec::new(),
+            volumes: VolumeStorage::default(),
+            largest_claims: LargestClaims::default(),
         }
     }
 
@@ -99,13 +113,16 @@ impl DiskMonitor {
                 Ok(Measurement {
                     status,
                     host,
-                    volume_problems,
+                    volumes,
                 }) => {
-                    self.volume_problems = volume_problems;
+                    self.volumes = volumes;
                     self.status = status;
                     let was_under_pressure = self.host_pressure.is_some();
                     self.host_pressure =
                         host.filter(|host| host.is_under_pressure(was_under_pressure));
+                    let disks = self.full_main_disk().into_iter();
+                    let disks = disks.chain(self.volumes.full_bulk_disk).collect();
+                    self.largest_claims.poll(&self.run_directory, disks);
                 }
                 Err(TryRecvError::Empty) => return,
                 // The thread could not be spawned. The next check tries again.
@@ -140,7 +157,7 @@ impl DiskMonitor {
             let measurement = Measurement {
                 status,
                 host,
-                volume_problems: check_volume_storage(&run_directory, max_free),
+                volumes: check_volume_storage(&run_directory, max_free),
             };
             // The monitor may have been dropped.
             let _ = sender.send(measurement);
@@ -162,10 +179,36 @@ impl DiskMonitor {
 
     /// The current disk problems.
     pub fn problems(&self) -> impl Iterator<Item = Diagnostic> {
-        self.volume_problems
-            .iter()
-            .cloned()
+        let volumes = self.volumes.problems.iter().cloned();
+        volumes
             .chain(self.space_problem())
+            .chain(self.largest_claims.problems())
+    }
+
+    /// Returns the disk of the pods, while [`DiskMonitor::space_problem`] reports it as nearly full.
+    fn full_main_disk(&self) -> Option<FullDisk> {
+        let directories = if self.volumes.has_bulk_disk {
+            MAIN_DIRECTORIES
+        } else {
+            ALL_DIRECTORIES
+        };
+        if let Ok(DiskStatus::Limited(usage)) = &self.status {
+            let threshold = kubelet_eviction::threshold(usage.limit);
+            let needed = (2 * threshold).saturating_sub(usage.free);
+            return (needed > 0 && !usage.read_only).then_some(FullDisk {
+                directories,
+                needed,
+                min_bytes: threshold,
+            });
+        }
+        let host = self.host_pressure?;
+        let percent = host.size / 100;
+        let recovered = percent * (DEFAULT_THRESHOLD_PERCENT + DEFAULT_RECLAIM_PERCENT);
+        Some(FullDisk {
+            directories,
+            needed: recovered.saturating_sub(host.free),
+            min_bytes: (percent * DEFAULT_THRESHOLD_PERCENT).min(MAX_WARNING_MARGIN),
+        })
     }
 
     fn space_problem(&self) -> Option<Diagnostic> {
@@ -188,9 +231,9 @@ impl DiskMonitor {
     }
 }
 
-/// Keeps the volume images within their disks and `max_free`, and returns the problems of the
+/// Keeps the volume images within their disks and `max_free`, and returns the state of the
 /// volumes' storage.
-fn check_volume_storage(run_directory: &Path, max_free: Option<u64>) -> Vec<Diagnostic> {
+fn check_volume_storage(run_directory: &Path, max_free: Option<u64>) -> VolumeStorage {
     let mounts = VolumeMounts::of(run_directory);
     if let Err(error) = mounts.limit_free_space(run_directory, max_free) {
         // The volume service reports a failed disk.
@@ -204,10 +247,17 @@ fn check_volume_storage(run_directory: &Path, max_free: Option<u64>) -> Vec<Diag
     for path in conflicting_volumes(run_directory) {
         problems.push(diagnostic!(W_VOLUME_CONFLICT, path = path.display()));
     }
+    let mut full_bulk_disk = None;
     if let Some(BulkMount::Directory(path) | BulkMount::Image(path)) = &mounts.bulk
         && let Some(disk) = HostDisk::measure(path)
         && disk.free < disk.size / 100 * BULK_WARNING_PERCENT
     {
+        let threshold = disk.size / 100 * BULK_WARNING_PERCENT;
+        full_bulk_disk = Some(FullDisk {
+            directories: BULK_DIRECTORIES,
+            needed: threshold - disk.free,
+            min_bytes: threshold.min(MAX_WARNING_MARGIN),
+        });
         let free = bytes(disk.free);
         problems.push(diagnostic!(
             W_BULK_STORAGE::full,
@@ -215,7 +265,11 @@ fn check_volume_storage(run_directory: &Path, max_free: Option<u64>) -> Vec<Diag
             free
         ));
     }
-    problems
+    VolumeStorage {
+        problems,
+        has_bulk_disk: mounts.bulk.is_some(),
+        full_bulk_disk,
+    }
 }
 
 fn host_is_full(free: u64, threshold: u64) -> Diagnostic {
