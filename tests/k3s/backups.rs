@@ -24,6 +24,7 @@ mod recreated;
 mod remote;
 mod restore;
 mod retention;
+mod risks;
 mod scope;
 mod selection;
 mod sequences;

@@ -46,18 +46,27 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
     import.fingerprint = summary.fingerprint();
     let preview: Preview = client.call(&Request::Plan(import.clone()))?;
     let mut lines = description::source(&source, args.owner);
-    lines.extend(preview.description.iter().map(|line| plain_text(line)));
+    // A dry run's report follows at once, and has the warnings.
+    let is_shown = |line: &&String| !(args.dry_run && preview.warnings.contains(line));
+    let description = preview.description.iter().filter(is_shown);
+    lines.extend(description.map(|line| plain_text(line)));
     if !confirm::confirm(&lines.join("\n"), args.yes || args.dry_run)? {
         return Ok(Exit::Failed.into());
     }
     if args.dry_run {
-        return report(args, "planned", Outcome::default());
+        let outcome = Outcome {
+            warnings: preview.warnings,
+            undo: None,
+        };
+        return report(args, "planned", outcome);
     }
     let mut snapshot = None;
     if preview.needs_upload {
         snapshot = Some(upload(&source, &client, &preview.destination)?);
     }
-    let outcome = client.call(&Request::Apply(import, preview.destination, snapshot))?;
+    let request = Request::Apply(import, preview.destination, snapshot);
+    let mut outcome: Outcome = client.call(&request)?;
+    outcome.warnings.extend(preview.warnings);
     report(args, "done", outcome)
 }
 

@@ -323,6 +323,12 @@ fn start(
         }
         warnings.push(doubt.into());
     }
+    if args.yes || description.is_none() {
+        // These precede the change too, since its harm is silent.
+        for warning in &plan.architecture_warnings {
+            eprintln!("warning: {warning}");
+        }
+    }
     if let Some(description) = description {
         let mut lines = vec![description + &confirm::ephemeral(&plan) + &confirm::rewind(&plan)];
         if !args.yes {

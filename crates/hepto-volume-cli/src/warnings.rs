@@ -82,6 +82,7 @@ pub fn of(plan: &Plan) -> Vec<String> {
     warnings
         .into_iter()
         .flatten()
+        .chain(plan.architecture_warnings.iter().map(ToString::to_string))
         .chain(omissions(plan))
         .chain(unlisted)
         .chain(excluded)

@@ -26,6 +26,7 @@ mod live_directory;
 mod main_loop;
 mod offer;
 mod pod_usage;
+mod postgresql_files;
 mod repositories;
 mod repository_permit;
 mod repository_session;

@@ -11,11 +11,13 @@ use hepto_restic::Id;
 use hepto_rpc::Reason;
 use hepto_volume::client;
 use hepto_volume::command::{Command, Plan};
+use hepto_volume::core::backup_policy::Policy;
+use hepto_volume::core::placement::World;
 use hepto_volume::core::view::View;
 use hepto_volume::import::{self, Import, Upload, UploadStatus};
 use hepto_volume::model::{Source, TaskId, Volume, VolumeId};
 use hepto_volume::quantity::parse_quantity;
-use hepto_volume::system::random;
+use hepto_volume::system::{now, random};
 
 use crate::{Admin, Ticket, api_error};
 
@@ -275,6 +277,25 @@ impl Admin {
             node = plan.node,
             available = plan.status.available / MIB
         ))
+    }
+
+    /// Returns a warning if no backup node has room for the files.
+    pub async fn import_backup_warning(
+        &self,
+        import: &Import,
+        plan: &ImportPlan,
+    ) -> Result<Option<Diagnostic>, Diagnostic> {
+        let view = &self.view().await?;
+        let claim = find_claim(view, import).map(|claim| &claim.annotations);
+        let namespace = view.cluster.namespaces.get(&import.namespace);
+        let annotations: Vec<_> = claim.into_iter().chain(namespace).collect();
+        let is_excluded = Policy::parse("", &annotations).interval.is_none();
+        if is_excluded || matches!(plan.mode, Mode::Created | Mode::Started(_)) {
+            return Ok(None);
+        }
+        let peers = &self.reports(crate::all_nodes(view)).await;
+        let now = now();
+        Ok(World { view, peers, now }.import_warning(import, &plan.node))
     }
 
     /// Starts the restore of an import, so that a second run recognizes it.

@@ -74,6 +74,8 @@ pub struct Plan {
     pub unlisted_target: Option<String>,
     /// For a move after which fewer homes have backups.
     pub fewer_backups: Option<Diagnostic>,
+    /// One for each volume with PostgreSQL's files that goes to another CPU architecture.
+    pub architecture_warnings: Vec<Diagnostic>,
     /// For a failover: the oldest capture and the newest arrival of the snapshots that it would restore.
     pub backup_times: Option<(Timestamp, Timestamp)>,
     /// The operation.

@@ -12,6 +12,7 @@
 //!   only after it has received reports from nodes that would know of a later switch.
 
 pub(crate) mod allowed_nodes;
+pub(crate) mod architecture;
 pub mod backup_policy;
 pub mod checks;
 pub mod controller;

@@ -10,6 +10,7 @@ mod export;
 mod fencing_timeouts;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
+pub mod growth;
 pub mod image;
 pub mod last_pull;
 mod lineage;

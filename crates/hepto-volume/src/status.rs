@@ -1,7 +1,9 @@
 //! The state of each volume, for `status`, `volume list`, the page and the metrics.
 
 mod backup;
+mod helm_charts;
 pub mod recovery;
+mod sizes;
 mod summary;
 #[cfg(test)]
 mod tests;

@@ -12,6 +12,7 @@ use crate::backup_offer::Offer;
 use crate::node::{CONTROL_PLANE_LABEL, NodeExt};
 
 const ANNOTATION_PREFIX: &str = "hepto-node/";
+const ARCHITECTURE_LABEL: &str = "kubernetes.io/arch";
 /// Kubernetes sets these when it provisions and binds a claim.
 const BINDING_PREFIXES: [&str; 3] = [
     "pv.kubernetes.io/",
@@ -51,6 +52,8 @@ pub struct Cluster {
 pub struct Node {
     /// Its home, once that is known.
     pub zone: Option<String>,
+    /// Its CPU architecture, such as `amd64` or `arm64`.
+    pub architecture: Option<String>,
     /// Its `Ready` condition is true.
     pub is_ready: bool,
     /// It runs an API server.
@@ -161,6 +164,7 @@ impl Node {
     pub(crate) fn of(node: &core::Node) -> Node {
         Node {
             zone: node.zone().map(str::to_owned),
+            architecture: node.labels().get(ARCHITECTURE_LABEL).cloned(),
             is_ready: node.is_ready(),
             is_master: node.labels().contains_key(CONTROL_PLANE_LABEL),
             is_cordoned: node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true),

@@ -40,6 +40,9 @@ pub struct Preview {
     /// False if an earlier run has got beyond it.
     pub needs_upload: bool,
     pub description: Vec<String>,
+    /// For the report. They are in `description` too, which is all that earlier releases show.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -102,10 +102,13 @@ impl Server<'_> {
         let session = self.session;
         let plan = session.run(session.admin.plan_import(import))?;
         session.run(session.admin.check_import_space(import, &plan))?;
+        let warning = session.run(session.admin.import_backup_warning(import, &plan))?;
+        let warnings: Vec<_> = warning.iter().map(ToString::to_string).collect();
         Ok(Preview {
             destination: destination(&plan),
             needs_upload: matches!(plan.mode, Mode::Create(_) | Mode::Replace(..)),
-            description: description::destination(import, &plan),
+            description: [description::destination(import, &plan), warnings.clone()].concat(),
+            warnings,
         })
     }
 

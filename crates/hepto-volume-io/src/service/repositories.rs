@@ -11,7 +11,9 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{CatalogEntry, Retention, StoreError, StoreUsage};
 use hepto_volume::clock::correct_catalog;
 use hepto_volume::core::node::Job;
-use hepto_volume::model::{Assignment, Destination, Repository, Snapshot, SnapshotKind, VolumeId};
+use hepto_volume::model::{
+    Assignment, Destination, Repository, Snapshot, SnapshotKind, VolumeId, growth,
+};
 use hepto_volume::repository::metadata;
 use hepto_volume::system::now;
 
@@ -368,6 +370,7 @@ fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreErr
                 .next_back()
                 .map(|entry| snapshot(entry).data_time()),
             has_safety_backup: of_kind(SnapshotKind::Safety).next().is_some(),
+            daily_growth: growth::over_days(good.clone().map(snapshot)),
             newest: good.map(snapshot).take(NEWEST).collect(),
             diverged: of_kind(SnapshotKind::Diverged).map(snapshot).collect(),
         }),

@@ -8,7 +8,7 @@ use super::{Command, OtherVolume, Plan, databases};
 use crate::core::checks::{Group, Pods};
 use crate::core::objects::old_master;
 use crate::core::placement::World;
-use crate::core::{exclusions, readiness, replicas};
+use crate::core::{architecture, exclusions, readiness, replicas};
 use crate::model::{Lifecycle, OperationKind, RestorePoints};
 
 /// A master of an earlier release would leave an operation in a later format waiting.
@@ -108,6 +108,7 @@ pub(super) fn plan_operation(
             OperationKind::Move { to } => world.move_warning(to, volumes),
             _ => None,
         },
+        architecture_warnings: architecture::operation_warnings(world.view, volumes, &kind),
         others: others.collect(),
         omissions: Omissions::of(group, &kind, pods),
         replaced: databases.replaced,

@@ -7,9 +7,12 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::Annotations;
 use hepto_restic::Exclusions;
 
+use crate::quantity::parse_quantity;
+
 const BACKUP: &str = "hepto-node/backup";
 const CACHES: &str = "hepto-node/backup-caches";
 const EXCLUDE: &str = "hepto-node/backup-exclude";
+const EXPECTED_SIZE: &str = "hepto-node/expected-size";
 const COLOCATE: &str = "hepto-node/colocate";
 const INTERVAL: &str = "hepto-node/backup-interval";
 const FAILOVER: &str = "hepto-node/failover";
@@ -45,6 +48,8 @@ pub struct Policy {
     pub standby: Option<String>,
     /// What its backups leave out.
     pub exclusions: Exclusions,
+    /// The bytes above which it is reported, in place of its request.
+    pub expected_size: Option<u64>,
     /// One for each invalid annotation, which has its default instead.
     pub problems: Vec<Diagnostic>,
 }
@@ -125,6 +130,9 @@ impl Policy {
             is_colocated: parser.get(COLOCATE, "true, false", |text| text.parse().ok())
                 != Some(false),
             standby: standby.filter(|value| is_enabled && value != "false"),
+            expected_size: parser.get(EXPECTED_SIZE, "1Mi, 20Gi, …", |text| {
+                parse_quantity(text).filter(|bytes| *bytes > 0)
+            }),
             problems: parser.problems,
         }
     }

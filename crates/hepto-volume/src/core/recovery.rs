@@ -18,7 +18,7 @@ use super::checks::{Affinity, Group, Pods};
 pub use super::evacuation::parts;
 use super::evacuation::{self, Goal, Item, Outcome};
 use super::placement::World;
-use super::{exclusions, images, objects};
+use super::{architecture, exclusions, images, objects};
 use crate::model::OperationKind;
 use crate::model::rehearsal::LastRehearsal;
 
@@ -140,6 +140,7 @@ fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Opt
     let parts = parts(world, application);
     for volumes in &parts {
         problems.extend(databases::problems(Group { world, volumes }, pods));
+        problems.extend(architecture::replica_problems(view, volumes));
     }
     let mut recovery = Recovery {
         application: application.into(),
@@ -190,7 +191,12 @@ fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Opt
             Outcome::Replica => continue,
         };
         match &result {
-            Ok(_) => recovery.warnings.extend(caveats(group, pods)),
+            Ok(targets) => {
+                let problems = architecture::failover_problems(view, &volumes, &targets[0].0);
+                recovery.warnings.extend_from_slice(&problems);
+                recovery.problems.extend(problems);
+                recovery.warnings.extend(caveats(group, pods));
+            }
             // The status of the volumes has the same warning.
             Err(_) if is_local => {}
             // The home has one warning for all of these.
@@ -199,13 +205,10 @@ fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Opt
             Err(error) if group.has_backups() && record.failover_problems.is_empty() => {
                 let cause = error.message();
                 let fix = error.fix_or_default();
-                recovery.problems.push(diagnostic!(
-                    W_VOLUME_RECOVERY::blocked,
-                    application,
-                    node,
-                    cause,
-                    fix
-                ));
+                recovery.problems.push(
+                    diagnostic!(W_VOLUME_RECOVERY::blocked, application, node, cause, fix)
+                        .with_cause(error),
+                );
             }
             Err(_) => {}
         }

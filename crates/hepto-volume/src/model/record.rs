@@ -126,7 +126,7 @@ impl Record {
         let failover = self.failover_problems.iter().map(|problem| {
             let cause = problem.message();
             let fix = problem.fix_or_default();
-            diagnostic!(W_VOLUME_FAILOVER::summary, application, cause, fix)
+            diagnostic!(W_VOLUME_FAILOVER::summary, application, cause, fix).with_cause(problem)
         });
         let rewind = self.rewind.iter();
         let mut all: Vec<_> = rewind.filter_map(|rewind| rewind.problem.clone()).collect();
@@ -177,6 +177,9 @@ pub struct Entry {
     /// The nodes to which it can fail back, oldest first. Earlier releases do not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub displaced_from: Option<Vec<String>>,
+    /// Set if it has PostgreSQL's files: the CPU architecture of the last primary that reported them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postgresql_architecture: Option<String>,
 }
 
 impl Entry {
@@ -195,6 +198,7 @@ impl Entry {
             replication: None,
             usage: Resources::default(),
             displaced_from: None,
+            postgresql_architecture: None,
         }
     }
 }

@@ -76,6 +76,10 @@ pub struct VolumeFacts {
     /// On the primary: the last backup to a node was empty, and the directory no longer is.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unsaved_data: bool,
+    /// On the primary: the directory had PostgreSQL's files when its last backup started. `None`
+    /// until the first one since the node's start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub has_postgresql: Option<bool>,
     /// On the primary: how far the first backup to a node is, or the upload of a large import.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub first_backups: BTreeMap<String, FirstBackup>,
@@ -136,6 +140,9 @@ pub struct Repository {
     /// It has a safety backup. Those go to one node only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_safety_backup: bool,
+    /// See [`super::growth::over_days`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub daily_growth: Option<u64>,
 }
 
 impl Repository {

@@ -56,6 +56,7 @@ impl Api {
         for name in NAMES {
             let node = Node {
                 zone: Some(name.into()),
+                architecture: None,
                 is_ready: true,
                 is_master: false,
                 is_cordoned: false,

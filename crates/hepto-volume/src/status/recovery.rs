@@ -1,14 +1,15 @@
-//! Assesses the applications with the cached pods, and keeps only the results.
+//! Assesses the applications with the cached pods and HelmCharts, and keeps only the results.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use hepto_diagnostic::Diagnostic;
 use hepto_kube::Error;
 use hepto_kube::storage::{Scheduler, Storage, Workloads};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Status;
+use super::{Status, helm_charts};
 use crate::core::placement::World;
 use crate::core::recovery::{Recovery, assess_all};
 use crate::core::uncovered::{self, Uncovered};
@@ -23,12 +24,15 @@ const INTERVAL_PER_APPLICATION: Duration = Duration::from_millis(500);
 const MAX_INTERVAL: Duration = Duration::from_secs(120);
 /// How long an assessment is kept while the pods cannot be read.
 const MAX_AGE: Duration = Duration::from_secs(300);
+/// A broken custom resource must not delay the assessment for long.
+const HELM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The part of the status that depends on pods.
+/// The part of the status that depends on pods and HelmCharts.
 #[derive(Debug, Clone, Default)]
 pub struct Assessment {
     applications: Vec<Recovery>,
     node_local: Vec<Uncovered>,
+    helm_problems: Vec<Diagnostic>,
 }
 
 /// The pods of all applications that have claims.
@@ -59,6 +63,7 @@ impl ClusterPods {
         Assessment {
             applications: assess_all(world, &self.scheduler, &self.workloads),
             node_local: uncovered::node_local(world.view, &self.scheduler),
+            helm_problems: Vec::new(),
         }
     }
 }
@@ -68,6 +73,7 @@ pub async fn watch(master: Leader<'_>, publish: impl Fn(Assessment)) {
     let mut assessed_at = Instant::now();
     let mut assessed_view = Weak::new();
     let mut assessed_reports = Vec::new();
+    let mut helm_problems = Vec::new();
     // Until the first responses, every node would count as unreachable.
     let mut interval = MIN_INTERVAL;
     loop {
@@ -86,9 +92,21 @@ pub async fn watch(master: Leader<'_>, publish: impl Fn(Assessment)) {
         if is_unchanged && assessed_at.elapsed() + interval <= MAX_INTERVAL {
             continue;
         }
+        if view.claims.is_empty() {
+            helm_problems.clear();
+        } else {
+            // After an error, the previous result stays, so that no problem seems resolved.
+            match timeout(HELM_TIMEOUT, helm_charts::problems(&master.storage.cache)).await {
+                Ok(Ok(problems)) => helm_problems = problems,
+                error => tracing::debug!(?error, "cannot check the HelmCharts"),
+            }
+        }
         match ClusterPods::read(master.storage, &view).await {
             Ok(pods) => {
-                publish(master.with_world(|world| pods.assess(world)));
+                publish(Assessment {
+                    helm_problems: helm_problems.clone(),
+                    ..master.with_world(|world| pods.assess(world))
+                });
                 assessed_at = Instant::now();
                 assessed_view = Arc::downgrade(&view);
                 assessed_reports = reports;
@@ -115,6 +133,7 @@ impl Status {
                 self.problems.extend_from_slice(&recovery.problems);
             }
         }
+        self.problems.extend(assessment.helm_problems);
         Status {
             applications: assessment.applications,
             node_local: assessment.node_local,

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Role, diagnostic};
 
 use super::backup::Backup;
-use super::{OperationStatus, Protection, Status, VolumeStatus};
+use super::{OperationStatus, Protection, Status, VolumeStatus, sizes};
 use crate::core::controller::check_record_size;
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
@@ -68,6 +68,7 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
         view.assignments()
             .flat_map(|volume| world.remaining_copies(volume)),
     );
+    problems.extend(sizes::problems(world));
     let unreadable = view.unreadable.iter();
     problems.extend(unreadable.map(|application| diagnostic!(W_VOLUME_RECORD, application)));
     for application in view.allowed.keys() {
@@ -85,7 +86,8 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     status.uncovered = uncovered_claims(view);
     if !status.uncovered.is_empty() {
         let volumes = abbreviate(status.uncovered.clone());
-        problems.push(diagnostic!(W_VOLUME_UNCOVERED, volumes));
+        let problem = diagnostic!(W_VOLUME_UNCOVERED, volumes);
+        problems.push(problem.with_subjects(Role::Claim, &status.uncovered));
     }
     for (application, record) in &view.records {
         problems.extend(record.problems(application));
@@ -200,7 +202,7 @@ fn uncovered_claims(view: &View) -> Vec<String> {
     names.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-fn abbreviate(mut names: Vec<String>) -> String {
+pub(super) fn abbreviate(mut names: Vec<String>) -> String {
     names.sort();
     if names.len() > MAX_NAMES {
         names.splice(MAX_NAMES.., ["…".to_owned()]);
@@ -461,10 +463,10 @@ impl<'a> Summary<'a> {
             }
         }
         if !self.unplaced.is_empty() {
-            let volumes = abbreviate(self.unplaced);
-            self.status
-                .problems
-                .push(diagnostic!(W_VOLUME_NO_SPACE, volumes));
+            let volumes = abbreviate(self.unplaced.clone());
+            let problem = diagnostic!(W_VOLUME_NO_SPACE, volumes);
+            let problem = problem.with_subjects(Role::Claim, &self.unplaced);
+            self.status.problems.push(problem);
         }
         self.status
     }

@@ -5,12 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use hepto_restic::{CaptureLimits, RereadLimit, TRIGGERED_SUFFIX};
 use hepto_volume::clock::{self, boot_time};
 use hepto_volume::core::node::{Capture, CopyId};
+use hepto_volume::fence::hide;
 use hepto_volume::model::{FirstBackup, JobError, Phase, Progress, Snapshot, SnapshotKind};
 use hepto_volume::repository::message::Append;
 use hepto_volume::system::random;
 
 use super::{CACHE_DIR, Context, Output};
 use crate::service::error::{Error, Result};
+use crate::service::postgresql_files;
 use crate::service::round::cache_name;
 use crate::service::settings::copy_path;
 use crate::service::state::{Running, Work};
@@ -39,6 +41,14 @@ impl Context<'_> {
             let caches = shared.settings.work_directory(&sandbox, CACHE_DIR);
             let cache = caches.join(cache_name(id, to));
             let directory = paths.marked.directory;
+            if copy.is_none() && volume.claim().is_some() {
+                // A fence renames the directory, and an unreadable one shows nothing.
+                let location = hide::locate(&directory);
+                if location.is_dir() {
+                    let has_postgresql = postgresql_files::exist_in(&location);
+                    shared.state().facts(id).has_postgresql = Some(has_postgresql);
+                }
+            }
             let password = self.password(id)?;
             let append = Append {
                 kind,

@@ -5,7 +5,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::capacity::Capacity;
 use super::colocation::Affinity;
 use super::{Group, Pods, require};
-use crate::core::{exclusions, images};
+use crate::core::{architecture, exclusions, images};
 
 /// A node without a backup relieves the only master of data up to this size: 20 s at 20 Mbit/s.
 const MAX_QUICK_BYTES: u64 = 50_000_000;
@@ -133,6 +133,7 @@ impl<'a> Group<'a> {
             let has_images = images::has_all(world, application, node);
             let drawbacks = [
                 self.admitted_target() != Some(node),
+                architecture::differs(world.view, self.volumes, node),
                 node == self.primary(),
                 self.shares_affinity(node, Affinity::Apart, pods),
                 // A node of an earlier release would depend on the registries.

@@ -10,6 +10,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::context::Context;
 use super::{automatic_failover, lost_replicas, record_size, repair, replication, usage};
+use crate::core::architecture;
 use crate::core::checks::by_primary;
 use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
@@ -47,6 +48,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
         if world.peers.report(&entry.assignment.primary).is_some() {
             entry.has_unsaved_data = world.peers.has_unsaved_data(&entry.assignment);
         }
+        architecture::track(entry, world);
         let assignment = &mut entry.assignment;
         let check = context.timers.target_checks.get(&assignment.primary);
         let can_leave = check.is_none_or(|check| !check.is_tied_to_primary);

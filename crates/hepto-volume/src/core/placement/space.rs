@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{Share, store_has_room};
 
 use super::World;
 use crate::core::peers::Peers;
+use crate::import::Import;
 use crate::model::{Assignment, Now, Record};
 use crate::repository::claimed_bytes;
 
@@ -34,6 +36,51 @@ pub(crate) fn reserve(peers: &mut Peers, old: &Record, new: &Record, now: Now) {
 impl World<'_> {
     /// Returns the bytes that the node's other volumes leave, or `None` if `group` does not fit.
     pub(super) fn room(&self, node: &str, group: &[&Assignment]) -> Option<u64> {
+        self.room_with(node, group, None)
+    }
+
+    /// Returns a warning unless a node in another home could back up an import into `primary`.
+    pub fn import_warning(&self, import: &Import, primary: &str) -> Option<Diagnostic> {
+        let view = self.view;
+        let namespace = &import.namespace;
+        let group: Vec<_> = view
+            .assignments()
+            .filter(|own| own.volume.application() == *namespace && own.is_backed_up_from(primary))
+            .collect();
+        // The history keeps the files that the import replaces.
+        let imported = Share {
+            used: import.bytes,
+            claim: import.bytes,
+            quota: None,
+        };
+        let has_room = |node: &str| self.room_with(node, &group, Some(imported)).is_some();
+        let mut remote = view
+            .cluster
+            .nodes
+            .iter()
+            .filter(|(name, node)| node.offer.space > 0 && !view.is_same_home(name, primary));
+        let has_remote_offer = remote.clone().next().is_some();
+        if remote.any(|(name, _)| view.allows_backups(namespace, name) && has_room(name)) {
+            return None;
+        }
+        let volume = import.volume();
+        let needed = import.bytes.div_ceil(1 << 20);
+        if !has_room(primary) {
+            return Some(diagnostic!(W_IMPORT_NO_BACKUP::no_room, needed, volume));
+        }
+        // In a single home, `status` reports that of every volume, whatever its size.
+        has_remote_offer.then(|| {
+            diagnostic!(
+                W_IMPORT_NO_BACKUP::only_primary,
+                needed,
+                volume,
+                node = primary
+            )
+        })
+    }
+
+    /// Like [`World::room`], if data that no volume has yet must fit too.
+    fn room_with(&self, node: &str, group: &[&Assignment], extra: Option<Share>) -> Option<u64> {
         let peer = self.peers.0.get(node)?;
         let report = peer.report.as_ref()?;
         let published = self.view.cluster.nodes.get(node)?.offer.space;
@@ -70,6 +117,7 @@ impl World<'_> {
         let added: Vec<Share> = group
             .iter()
             .map(|volume| share(volume, self.expected_bytes(node, volume)))
+            .chain(extra)
             .collect();
         let offered = offered.saturating_sub(unlisted);
         let room = others

@@ -374,3 +374,33 @@ fn large_cluster_selects_less_often_and_shares_no_room() {
     fixture.run(2);
     assert_eq!(count(&fixture), 2);
 }
+
+#[test]
+fn import_is_checked_against_the_room_on_allowed_backup_nodes() {
+    let warning = |fixture: &Fixture, megabytes: u64| {
+        let import = crate::import::Import {
+            namespace: "blog".into(),
+            claim: "photos".into(),
+            bytes: megabytes * MB,
+            ..Default::default()
+        };
+        let world = World {
+            view: &fixture.view(),
+            peers: &fixture.controller.peers,
+            now: fixture.now(),
+        };
+        let warning = world.import_warning(&import, "grumpy");
+        warning.map_or(String::new(), |warning| warning.message())
+    };
+    assert_eq!(warning(&Fixture::new(&["blog"]), 1000), "");
+    let mut fixture = Fixture::with_second_home();
+    assert_eq!(warning(&fixture, 100), "");
+    // It would fit into the offer, but not beside the other claim.
+    assert!(warning(&fixture, 300).contains("only on grumpy"));
+    assert!(warning(&fixture, 3000).contains("NO BACKUP"));
+    fixture.offer("happy", 8000);
+    assert_eq!(warning(&fixture, 3000), "");
+    let allowed = [("hepto-node/backup-nodes".into(), "sleepy".into())];
+    fixture.cluster.namespaces = [("blog".into(), allowed.into())].into();
+    assert!(warning(&fixture, 3000).contains("NO BACKUP"));
+}

@@ -1,5 +1,6 @@
 //! Each claim has a StatefulSet, and backups on happy.
 
+mod architecture;
 mod batch;
 mod databases;
 mod takeover;
