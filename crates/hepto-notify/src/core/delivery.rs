@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hepto_base::{Backoff, Timestamp};
-use hepto_diagnostic::Code;
 use serde::{Deserialize, Serialize};
 
 use super::alerts::{Alert, Phase, is_outage};
@@ -89,7 +88,7 @@ impl Notifier {
                 pending = self.state.alerts.pending(name);
                 let delay = self.rank(&pending) * FAILOVER_DELAY;
                 // A change of masters reloads every node, just before the quorum is most at risk.
-                let is_urgent = pending.iter().any(|(_, alert)| is_quorum_loss(alert));
+                let is_urgent = pending.iter().any(|(_, alert)| alert.is_quorum_loss());
                 is_due = (is_urgent || now >= self.connected_at + SYNC_DELAY + delay)
                     && pending.iter().any(|(_, alert)| alert.age(now) >= delay);
                 if pending.is_empty() {
@@ -193,9 +192,4 @@ impl Notifier {
             }
         }
     }
-}
-
-fn is_quorum_loss(alert: &Alert) -> bool {
-    let problem = alert.problem.as_ref();
-    alert.is_open() && problem.is_some_and(|problem| problem.has_code(Code::W_K3S_QUORUM))
 }
