@@ -6,6 +6,7 @@
 pub mod automatic;
 mod database;
 pub mod first_backup;
+pub mod full_claim;
 pub mod guide;
 pub mod homes;
 pub mod incidents;

@@ -67,6 +67,15 @@ fn volume_of_the_local_path_provisioner() {
 }
 
 #[test]
+fn claim_fills_its_disk() {
+    run(
+        "A claim fills its disk",
+        TEST_TIMEOUT,
+        replication::full_claim::check,
+    );
+}
+
+#[test]
 fn volume_pull_with_gitea() {
     run(
         "A pulled copy rebuilds Gitea",
