@@ -14,7 +14,7 @@ use super::bolt::Database;
 use super::config_files::{CREATED_BY_HEPTO_MARKER, ConfigDir};
 use super::lifecycle::Membership;
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
-use super::{Error, config_files, datastore, etcd_version, migration};
+use super::{Error, config_files, datastore, etcd_version};
 use crate::Role;
 
 /// etcd's directory, relative to k3s's data directory.
@@ -25,6 +25,8 @@ pub(crate) const WAL_DIR: &str = "server/db/etcd/member/wal";
 const AGENT_CERTIFICATE: &str = "agent/client-kubelet.crt";
 /// Marker file: k3s was started to bootstrap the cluster. Removed once there is a datastore.
 pub(crate) const BOOTSTRAP_MARKER: &str = "founds-cluster";
+/// Marker file: etcd's files are from an unfinished migration, as long as there is a SQLite file.
+pub(crate) const MIGRATION_MARKER: &str = "migrates-to-etcd";
 /// Holds the etcd member name, from the first start on.
 pub(crate) const MEMBER_NAME_FILE: &str = "server/db/etcd/name";
 /// k3s creates this when the member has been removed from etcd.
@@ -198,7 +200,15 @@ pub fn check_datastore(
 
 /// Returns whether k3s has complete etcd data.
 pub fn has_etcd(directory: &Path) -> bool {
-    data(directory, WAL_DIR).is_dir() && !migration::is_pending(directory)
+    data(directory, WAL_DIR).is_dir() && !is_migrating(directory)
+}
+
+/// Returns whether a migration has begun and is not committed. Earlier releases mark it as a
+/// bootstrap.
+pub(crate) fn is_migrating(directory: &Path) -> bool {
+    let is_marked =
+        || etc(directory).join(MIGRATION_MARKER).exists() || is_bootstrapping(directory);
+    has_sqlite(directory) && is_marked()
 }
 
 /// Returns whether a joining member has received nothing yet. After a restart, it would know no

@@ -10,7 +10,7 @@ mod tests;
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use hepto_base::{Timestamp, atomic_file};
@@ -22,8 +22,6 @@ use crate::config_files::{ConfigDir, remove};
 use crate::paths::{CONFIG_DIR, host_path};
 use crate::{Error, cluster_reset, datastore, datastore_size, etcd_snapshot, ha};
 
-/// Marker file in the config directory: etcd's files are from an unfinished migration.
-const MARKER: &str = "migrates-to-etcd";
 /// etcd's `max-request-bytes`. SQLite accepts 2 MiB.
 const DEFAULT_MAX_REQUEST_BYTES: u64 = 1536 << 10;
 /// What an update needs beside the object.
@@ -83,7 +81,7 @@ pub fn check(directory: &Path, args: &[String]) -> Result<(), Diagnostic> {
 pub(crate) fn prepare(directory: &Path, args: &[String]) -> Result<(), Diagnostic> {
     check(directory, args)?;
     let etc = ConfigDir::open(host_path(directory, CONFIG_DIR)).map_err(failed)?;
-    etc.write(MARKER, b"").map_err(failed)?;
+    etc.write(ha::MIGRATION_MARKER, b"").map_err(failed)?;
     let source = Source::open(&datastore::path(directory)).map_err(failed)?;
     let written = source.write_snapshot(&etcd_snapshot::restore_path(directory));
     written.map_err(|error| {
@@ -104,7 +102,7 @@ pub(crate) fn commit(directory: &Path) -> Result<Timestamp, Error> {
     cluster_reset::record(directory, timestamp)?;
     let sqlite = datastore::path(directory);
     let renamed = atomic_file::commit(&sqlite, &sqlite.with_extension("db.migrated"));
-    if is_pending(directory) {
+    if ha::is_migrating(directory) {
         renamed.map_err(|error| Error::file("rename", &sqlite, error))?;
     }
     Ok(timestamp)
@@ -112,7 +110,7 @@ pub(crate) fn commit(directory: &Path) -> Result<Timestamp, Error> {
 
 /// Removes what an unfinished migration has written. k3s must not be running.
 pub(crate) fn discard(directory: &Path) -> Result<(), Error> {
-    if is_pending(directory) {
+    if ha::is_migrating(directory) {
         remove(&etcd_snapshot::restore_path(directory))?;
         remove(&ha::data(directory, cluster_reset::RESET_FLAG))?;
         let etcd = ha::data(directory, ha::ETCD_DIR);
@@ -122,22 +120,12 @@ pub(crate) fn discard(directory: &Path) -> Result<(), Error> {
         }
         sync_datastore_directory(directory).map_err(|error| Error::file("sync", &etcd, error))?;
     }
-    remove(&marker(directory))
+    remove(&host_path(directory, CONFIG_DIR).join(ha::MIGRATION_MARKER))
 }
 
 /// Makes the removal of etcd durable. Without the marker, k3s would prefer it to SQLite.
 fn sync_datastore_directory(directory: &Path) -> std::io::Result<()> {
     fs::File::open(atomic_file::folder(&datastore::path(directory)))?.sync_all()
-}
-
-/// Whether a migration has begun and is not committed. Earlier releases mark it as a bootstrap.
-pub(crate) fn is_pending(directory: &Path) -> bool {
-    let bootstrap = host_path(directory, CONFIG_DIR).join(ha::BOOTSTRAP_MARKER);
-    datastore::path(directory).exists() && (marker(directory).exists() || bootstrap.exists())
-}
-
-fn marker(directory: &Path) -> PathBuf {
-    host_path(directory, CONFIG_DIR).join(MARKER)
 }
 
 fn failed(error: impl std::fmt::Display) -> Diagnostic {

@@ -373,7 +373,7 @@ impl Supervisor {
         {
             return None;
         }
-        let finished = if migration::is_pending(directory) {
+        let finished = if ha::is_migrating(directory) {
             migration::commit(directory)
         } else {
             cluster_reset::finish(directory)

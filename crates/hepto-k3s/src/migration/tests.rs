@@ -108,7 +108,7 @@ fn foreseeable_failures_are_refused_before_anything_is_written() {
         assert_eq!(error.code(), Code::E_MASTERS_MIGRATION);
         let message = error.message();
         assert!(message.contains(expected), "{message}");
-        assert!(!message.contains("shrunk") && !is_pending(node.path()));
+        assert!(!message.contains("shrunk") && !ha::is_migrating(node.path()));
     }
     assert_eq!(check(node.path(), &[larger.into()]), Ok(()));
 }
