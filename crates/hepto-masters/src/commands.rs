@@ -127,7 +127,8 @@ async fn propose(
     proposal: Proposal,
     identities: &BTreeMap<NodeName, String>,
 ) -> Result<(), Diagnostic> {
-    if local.report().version >= proposal.version {
+    let version = local.report().version;
+    if version >= proposal.version {
         return Ok(());
     }
     let client = api(local)?;
@@ -149,7 +150,7 @@ async fn propose(
     }
     history::sign(&local.cluster, &mut list, &local.identity);
     let mut lists = local.lists();
-    if proposal.version == 1 {
+    if version == 0 {
         // Nodes that join later must recognize the original masters in a config as outdated too.
         let original = local.listed().into_iter().map(|name| ListedMaster {
             name,

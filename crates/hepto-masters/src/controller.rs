@@ -67,7 +67,9 @@ impl Controller {
             let needs_lock = matches!(round.now_or_never(), Some(Ok(true)));
             self.sync_lock(view, needs_lock);
         }
-        if let Some(kube) = view.kube.filter(|_| self.local.is_master()) {
+        if self.local.is_master()
+            && let Some(kube) = view.kube
+        {
             kube.set_etcd_members(self.members());
         }
         if self.round.is_none() && self.is_due(view) {
@@ -114,14 +116,14 @@ impl Controller {
     }
 
     fn sync_lock(&mut self, view: &View, needs_lock: bool) {
-        match view.kube.filter(|_| needs_lock) {
-            None => self.restart_lock = None,
-            Some(kube) if self.restart_lock.is_none() => {
-                let _current = self.runtime.enter();
-                let etcd = etcd_members::client(&self.local.directory);
-                self.restart_lock = Some(kube.lock_restart(etcd));
+        match view.kube {
+            Some(kube) if needs_lock => {
+                self.restart_lock.get_or_insert_with(|| {
+                    let _current = self.runtime.enter();
+                    kube.lock_restart(etcd_members::client(&self.local.directory))
+                });
             }
-            Some(_) => {}
+            _ => self.restart_lock = None,
         }
     }
 

@@ -231,7 +231,11 @@ impl Local {
             is_removed: ha::is_removed(&self.directory),
             lacks_vote: etcd_members::lacks_vote(&self.directory, &self.name),
             is_resetting: cluster_reset::is_requested(&self.directory),
-            etcd: lock(&self.etcd).clone().filter(|_| has_etcd),
+            etcd: if has_etcd {
+                lock(&self.etcd).clone()
+            } else {
+                None
+            },
             has_consent: state.has_consent,
             has_grant: state.grant.is_some(),
             takes_snapshots: self.recipient.is_some(),

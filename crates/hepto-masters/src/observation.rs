@@ -33,7 +33,10 @@ pub async fn refresh_etcd(local: &Local, peers: &[hepto_service::Peer]) {
         let has_quorum = current.is_some();
         let members = current.unwrap_or_else(|| etcd_members::stored(&local.directory));
         etcd = Etcd::describe(&members, peers).map(|etcd| Etcd { has_quorum, ..etcd });
-        if let Some(etcd) = etcd.as_mut().filter(|_| has_quorum && !local.is_master()) {
+        if has_quorum
+            && !local.is_master()
+            && let Some(etcd) = &mut etcd
+        {
             let own = etcd.member(&local.name).map(|member| member.id);
             etcd.is_leader = own.is_some() && client.leader().await.ok() == own;
         }

@@ -8,7 +8,17 @@ use crate::history::MAX_LIST_LEN;
 use crate::quorum;
 use crate::survey::{Etcd, NodeState, Survey, select};
 
+/// More lists than a master can adopt without passing any on.
+const UNSEEN_VERSIONS: u64 = 100;
+
 impl Survey {
+    /// Returns the version of a new list. It must prevail over those that only an offline master has.
+    pub(crate) fn next_version(&self) -> u64 {
+        let version = self.state(&self.own).map_or(0, |state| state.version);
+        let all_respond = self.masters.iter().all(|node| self.state(node).is_some());
+        version.saturating_add(if all_respond { 1 } else { UNSEEN_VERSIONS })
+    }
+
     /// Returns the nodes of `masters` that need the cluster key, or have not yet reloaded with it.
     pub(crate) fn candidates(&self, masters: &[NodeName]) -> Vec<NodeName> {
         select(masters, |name| {

@@ -109,10 +109,12 @@ impl Reconciler {
         self.quorum_loss.set(quorum::loss(survey), now);
         // Only the first master that serves reports these.
         let reports = survey.masters.iter().find(|node| survey.serves(node)) == Some(&survey.own);
-        let blocked = blocked(survey, etcd).filter(|_| reports);
-        let unexplained = etcd.filter(|_| reports && blocked.is_none());
-        self.mismatch
-            .set(unexplained.and_then(|etcd| mismatch(survey, etcd)), now);
+        let (blocked, mismatch) = match blocked(survey, etcd) {
+            _ if !reports => (None, None),
+            None => (None, etcd.and_then(|etcd| mismatch(survey, etcd))),
+            blocked => (blocked, None),
+        };
+        self.mismatch.set(mismatch, now);
         self.blocked.set(blocked, now);
         let members = etcd.iter().flat_map(|etcd| &etcd.members);
         let failing = members.filter(|member| !works(survey, member));

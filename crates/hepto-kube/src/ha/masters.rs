@@ -90,7 +90,11 @@ impl Masters {
     /// All masters have their API server on the same port.
     fn member(&self, member: &EtcdMember) -> Member {
         let port = self.context.target.local_api.port();
-        let address = member.address().filter(|_| !member.is_learner);
+        let address = if member.is_learner {
+            None
+        } else {
+            member.address()
+        };
         Member {
             name: member.node().unwrap_or("a new master").to_owned(),
             api: address.map(|address| SocketAddr::new(address, port)),

@@ -150,7 +150,7 @@ impl Session {
         });
         if start.masters != masters || has_conflict {
             eprintln!("signing the new list of masters");
-            self.propose(&start, own.version.saturating_add(1), masters)?;
+            self.propose(&start, start.next_version(), masters)?;
         }
         self.wait(&start, masters)
     }
@@ -231,7 +231,7 @@ impl Session {
             };
             let own = survey.iter().find_map(|survey| survey.state(&survey.own));
             let warning = own.and_then(|state| state.warning.clone());
-            if let Some(warning) = warning.as_ref().filter(|_| !has_warned) {
+            if !has_warned && let Some(warning) = &warning {
                 eprintln!("warning: {warning}");
             }
             has_warned = warning.is_some();

@@ -200,7 +200,9 @@ impl Machine {
         let join = process.lifecycle.join().clone();
         if process.lifecycle.reset_at() > disk.reset_at {
             disk.reset_at = process.lifecycle.reset_at();
-            disk.replica.take_if(|_| is_master);
+            if is_master {
+                disk.replica = None;
+            }
         }
         if process.role == Role::Agent || disk.has_left {
             disk.replica = None;
@@ -235,12 +237,13 @@ impl Machine {
         let k3s = self.k3s.as_ref().filter(|k3s| Some(k3s.role) == role);
         let is_ready = k3s.is_some_and(K3s::is_healthy);
         self.disk.has_been_ready |= is_ready;
-        let result = is_ready.then_some(()).ok_or(NotReady {
+        let not_ready = NotReady {
             message: text!(k3s_check_log),
             fix: text!(k3s_check_log),
             liveness_failed: role == Some(Role::Server),
             is_unregistered: false,
-        });
+        };
+        let result = if is_ready { Ok(()) } else { Err(not_ready) };
         Event::Probed { pid, result }
     }
 
@@ -278,12 +281,8 @@ impl Machine {
     }
 
     fn stored_members(&self) -> Option<Etcd> {
-        let replica = self
-            .disk
-            .replica
-            .as_ref()
-            .filter(|_| self.disk.has_etcd())?;
-        (!replica.members.is_empty()).then(|| Etcd {
+        let replica = self.disk.replica.as_ref()?;
+        (self.disk.has_etcd() && !replica.members.is_empty()).then(|| Etcd {
             members: replica.members.clone(),
             ..Etcd::default()
         })
@@ -302,8 +301,8 @@ impl Machine {
 
     /// Whether its API server accepts writes.
     pub fn serves(&self) -> bool {
-        let k3s = self.k3s.as_ref().filter(|_| self.is_online());
-        k3s.is_some_and(|k3s| k3s.runs_etcd() && k3s.is_healthy())
+        let k3s = self.k3s.as_ref();
+        self.is_online() && k3s.is_some_and(|k3s| k3s.runs_etcd() && k3s.is_healthy())
     }
 
     pub fn migration_error(&self) -> Option<Diagnostic> {

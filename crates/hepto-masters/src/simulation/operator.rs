@@ -146,7 +146,7 @@ impl Operator {
                 let node = &machine.name;
                 return Ok(Outcome::Failed(diagnostic!(E_MASTERS_QUORUM::no_api, node)));
             }
-            machine.disk.list_version += 1;
+            machine.disk.list_version = start.next_version();
             machine.disk.listed = masters.to_vec();
         }
         let mut complete_polls = 0;
@@ -238,6 +238,7 @@ impl Operator {
     fn take_over_with_new_keys(&mut self, index: usize) {
         let world = &mut self.world;
         let replica = world.machines[index].disk.replica.clone();
+        let data = replica.map(|replica| replica.data);
         let master = world.machines[0].name.clone();
         for machine in &mut world.machines {
             let is_master = machine.name == master;
@@ -247,10 +248,7 @@ impl Operator {
             }
             let disk = Disk {
                 listed: vec![master.clone()],
-                sqlite: replica
-                    .clone()
-                    .filter(|_| is_master)
-                    .map(|replica| replica.data),
+                sqlite: if is_master { data.clone() } else { None },
                 has_been_ready: true,
                 is_paused: machine.disk.is_paused && !is_master,
                 ..Disk::default()
@@ -266,7 +264,7 @@ impl Operator {
     /// Returns what `status` shows about the masters.
     pub fn problems(&self, index: usize) -> Vec<Diagnostic> {
         let machine = &self.world.machines[index];
-        let Some(process) = machine.process.as_ref().filter(|_| machine.is_online()) else {
+        let (Some(process), true) = (&machine.process, machine.is_online()) else {
             return Vec::new();
         };
         let mut problems = process.reconciler.problems(self.world.now());
@@ -335,18 +333,17 @@ impl Operator {
             if self.is_healthy() {
                 return Ok(None);
             }
-            let advice = (0..self.world.machines.len()).find_map(|index| {
+            let mut advice = (0..self.world.machines.len()).find_map(|index| {
                 let node = &self.world.machines[index].name;
                 self.problems(index)
                     .iter()
                     .find_map(|problem| advice(node, problem))
             });
-            let lost_master = self.lost_master().filter(|_| waited > LOST_MASTER_TIMEOUT);
-            if let Some(advice) = advice
-                .or(lost_master)
-                .filter(|_| !self.world.has_pending_fault())
-            {
-                return Ok(Some(advice));
+            if waited > LOST_MASTER_TIMEOUT {
+                advice = advice.or_else(|| self.lost_master());
+            }
+            if advice.is_some() && !self.world.has_pending_fault() {
+                return Ok(advice);
             }
             self.world.tick()?;
         }
@@ -365,8 +362,8 @@ impl Operator {
             .as_ref()
             .is_some_and(|process| process.lacks_datastore);
         let (node, command) = match () {
-            () if machines.iter().any(Machine::serves) => return None,
             () if lacks_datastore => (first, "master restore"),
+            () if machines.iter().any(Machine::serves) => return None,
             () if listed.len() > 1 && first.disk.sqlite.is_none() => return None,
             () if first.is_online() && first.disk.is_paused => (first, "resume"),
             () if !first.is_online() && listed.len() == 1 => (witness, "master takeover"),
@@ -403,10 +400,9 @@ fn advice(node: &str, diagnostic: &Diagnostic) -> Option<Advice> {
         });
     }
     let parts: Vec<_> = fix.split('`').collect();
-    let (index, command) = parts.iter().enumerate().rev().find_map(|(index, part)| {
-        let command = part
-            .strip_prefix("hepto-node ")
-            .filter(|_| index % 2 == 1)?;
+    let quoted = parts.iter().enumerate().skip(1).step_by(2);
+    let (index, command) = quoted.rev().find_map(|(index, part)| {
+        let command = part.strip_prefix("hepto-node ")?;
         // These have no arguments, or change nothing.
         (!["status", "cluster status", "master demote", "master move"].contains(&command))
             .then_some((index, command))

@@ -214,7 +214,8 @@ impl World {
             let own = running.iter().filter(|member| member.0 == index);
             cluster.tick(own.map(|member| member.1).collect());
             let learner = cluster.members.iter().find(|member| !member.is_voter);
-            if let Some(learner) = learner.filter(|_| self.seconds.is_multiple_of(LEARNER_INTERVAL))
+            if self.seconds.is_multiple_of(LEARNER_INTERVAL)
+                && let Some(learner) = learner
             {
                 cluster.promote(learner.id);
             }
@@ -250,7 +251,7 @@ impl World {
         };
         let machine = &mut self.machines[index];
         // Its events wait for the end of a reload.
-        let Some(k3s) = machine.k3s.as_mut().filter(|_| machine.process.is_some()) else {
+        let (Some(k3s), Some(_)) = (&mut machine.k3s, &machine.process) else {
             return;
         };
         let was_migrating = machine.disk.sqlite.is_some() && !k3s.runs_etcd();
@@ -303,7 +304,7 @@ impl World {
             lifecycle.handle(now, Event::Cluster(ha.cluster_state(&members, own)));
         }
         let is_leaving = !process.masters.contains(&machine.name);
-        if let Some(replica) = machine.disk.replica.as_mut().filter(|_| is_leaving) {
+        if is_leaving && let Some(replica) = &mut machine.disk.replica {
             replica.is_removed |= reset_at > lifecycle.reset_at();
         }
         process.lock_wait = if lifecycle.awaits_restart_lock() {
@@ -335,8 +336,10 @@ impl World {
         let machine = &self.machines[index];
         machine.process.as_ref()?;
         let peer = |other: &Machine| {
-            let state = other.report(&self.clusters).filter(|_| other.is_online());
-            let peer = state.map_or(Peer::Offline, |state| Peer::Online(Box::new(state)));
+            let peer = match other.report(&self.clusters) {
+                Some(state) if other.is_online() => Peer::Online(Box::new(state)),
+                _ => Peer::Offline,
+            };
             (other.name.clone(), peer)
         };
         Some(Survey {
@@ -357,7 +360,7 @@ impl World {
         };
         for index in 0..self.machines.len() {
             let machine = &mut self.machines[index];
-            let Some(process) = machine.process.as_mut().filter(|_| !machine.is_isolated) else {
+            let (Some(process), false) = (&mut machine.process, machine.is_isolated) else {
                 continue;
             };
             survey.own.clone_from(&machine.name);
