@@ -152,9 +152,18 @@ mod tests {
 
     #[test]
     fn only_the_new_master_keeps_its_role() {
-        let node =
-            json!({ "metadata": { "name": "mars", "finalizers": ["other", ETCD_FINALIZER] } });
-        for (master, removed_labels) in [("mars", 1), ("venus", 3)] {
+        let member = json!({ ETCD_LABEL: "true" });
+        // k3s gives agents the finalizer too.
+        let agent = json!({});
+        for (labels, master, removed_labels) in [
+            (&member, "mars", 1),
+            (&member, "venus", 3),
+            (&agent, "venus", 1),
+        ] {
+            let finalizers = ["other", ETCD_FINALIZER];
+            let node = json!({
+                "metadata": { "name": "mars", "labels": labels, "finalizers": finalizers }
+            });
             let patch = without_etcd(&node, master).unwrap();
             assert_eq!(patch["metadata"]["finalizers"], json!(["other"]));
             assert_eq!(
