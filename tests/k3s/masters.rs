@@ -168,6 +168,11 @@ fn first_master_rejoins_after_losing_its_disk() {
         wait_for_detail(&nodes[0], &["start pluto, venus"]);
         nodes[1].start();
         nodes[2].start();
+        // It rejoins etcd by itself, but its node password is lost too.
+        let fix = "-n kube-system delete secret mars.node-password.k3s";
+        wait_for_problem_with(&nodes[0], "W-K3S-PASSWORD", "fix", &[fix]);
+        let arguments: Vec<_> = fix.split(' ').collect();
+        nodes[1].kubectl(&arguments).unwrap();
         assert_eq!(wait_for_one_cluster(&nodes), id);
         assert!(k3s_log(&nodes[0]).contains("etcd: joined by"));
         nodes.into_iter().for_each(stop_node);

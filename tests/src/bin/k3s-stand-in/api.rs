@@ -113,6 +113,9 @@ impl Api {
             ("POST", etcd::JOIN_PATH | operations::FORWARD_PATH) => self.handle_server(request),
             ("GET", "/v1-k3s/client-kubelet.crt") => self.join(request),
             _ if identity == Identity::Anonymous => status(401, "Unauthorized"),
+            ("DELETE", path) if path.ends_with(kubelet::PASSWORD_SUFFIX) => {
+                self.delete_password(path)
+            }
             ("GET", "/readyz" | "/livez") => response(200, "ok"),
             ("GET", path @ ("/api" | "/apis")) => response(200, route::discovery(path)),
             ("GET", "/version") => {

@@ -43,6 +43,11 @@ pub fn run(arguments: &[&str]) -> anyhow::Result<ExitCode> {
             request("DELETE", &format!("/{name}"), "")?;
             println!("node {name:?} deleted");
         }
+        ["-n", namespace, "delete", "secret", name] => {
+            let path = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
+            client::request(LOCALHOST, &auth, "DELETE", &path, &headers, "")?;
+            println!("secret {name:?} deleted");
+        }
         ["cordon", name] => patch(name, json!({ "spec": { "unschedulable": true } }))?,
         ["label", "node", name, label, "--overwrite"] => {
             let (key, value) = label.split_once('=').context("a label is KEY=VALUE")?;

@@ -11,6 +11,9 @@ use crate::client::basic_auth;
 use crate::etcd::Etcd;
 use crate::http::{Request, Response, response, status};
 
+/// Follows the node's name in the name of its password's Secret.
+pub(super) const PASSWORD_SUFFIX: &str = ".node-password.k3s";
+
 impl Api {
     /// Checks a node's token and password, and issues its client certificate.
     pub(super) fn join(&self, request: &Request) -> Response {
@@ -43,6 +46,20 @@ impl Api {
         }
         drop(nodes);
         self.commit(response(200, pair.certificate + &pair.key))
+    }
+
+    /// Deletes a password's Secret, so that the node's next password is accepted.
+    pub(super) fn delete_password(&self, path: &str) -> Response {
+        let name = path.strip_prefix("/api/v1/namespaces/kube-system/secrets/");
+        let name = name.and_then(|name| name.strip_suffix(PASSWORD_SUFFIX));
+        let mut nodes = lock(&self.nodes);
+        let Some(node) = name.and_then(|name| nodes.get_mut(name)) else {
+            return status(404, "secret not found");
+        };
+        node.password.clear();
+        node.version = next_version(node.version);
+        drop(nodes);
+        self.commit(response(200, "{}"))
     }
 
     /// Handles a node's registration and its later heartbeats. Responds with the servers' names
